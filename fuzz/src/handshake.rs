@@ -2,7 +2,7 @@
 
 use raft_core::{GroupId, NodeId};
 use raft_net_tcp::internals::frame::{FrameKind, HANDSHAKE_FRAME_BYTES_MAX, encode_into};
-use raft_net_tcp::internals::handshake::{HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use raft_net_tcp::internals::handshake::{HandshakeRefusal, Hello, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, Role};
 use raft_net_tcp::internals::{admit, dial};
 
 use crate::input::FuzzInput;
@@ -25,7 +25,7 @@ pub fn run(input: &[u8]) {
         input.0.to_vec()
     };
     if let Ok(hello) = admit(&stream, CLUSTER, NodeId(1)) {
-        assert_eq!(hello.version, PROTOCOL_VERSION);
+        assert!((OLDEST_PROTOCOL_VERSION..=PROTOCOL_VERSION).contains(&hello.version));
         assert_eq!(hello.cluster, CLUSTER);
         assert!(hello.receiver.is_none_or(|receiver| receiver == 1));
         assert!(hello.role != Role::Server || hello.sender != 1 && hello.receiver.is_some());

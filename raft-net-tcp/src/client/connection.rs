@@ -23,6 +23,7 @@ use crate::tls::{Socket, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 use crate::wire::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
+use crate::wire::protocol_28;
 
 /// A connection to one server, with any number of requests in flight.
 ///
@@ -31,6 +32,8 @@ use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProg
 pub struct ClientConnection {
     socket: Socket,
     frames: FrameReader,
+    /// The protocol version from the handshake.
+    version: u32,
     requests: RequestBuffer,
     /// The number of bytes at the start of `requests.unsent` that the socket has already accepted.
     sent: usize,
@@ -115,7 +118,7 @@ impl ClientConnection {
     ///
     /// There are two handshakes: the first asks the gateway for the tunnel, and the second runs inside it with
     /// `server`.
-    pub(super) async fn connect_through(
+    pub(crate) async fn connect_through(
         address: &str,
         gateway: Option<NodeId>,
         server: NodeId,
@@ -123,22 +126,31 @@ impl ClientConnection {
         on_tunnel: impl Fn(),
     ) -> Result<Self, HandshakeError> {
         let tls = identity.tls.as_ref();
-        let hello = Hello { role: Role::Tunnel(server), ..identity.hello(gateway) };
-        let tunnel = handshake::connect(address, gateway, tls, hello).await?;
-        on_tunnel();
-        let inner = Hello { process: tunnel.server.0.into(), ..identity.hello(Some(server)) };
-        let connection = handshake::establish(tunnel.socket, address, Some(server), tls, inner).await?;
-        Ok(Self::new(connection, true))
+        let mut outer = Hello { role: Role::Tunnel(server), ..identity.hello(gateway) };
+        let mut inner = identity.hello(Some(server));
+        loop {
+            let tunnel = handshake::connect(address, gateway, tls, outer).await?;
+            on_tunnel();
+            inner.process = tunnel.server.0.into();
+            match handshake::establish(tunnel.socket, address, Some(server), tls, inner).await {
+                // The refusal has closed the tunnel, so open another one with the version that the gateway accepted.
+                Err(error) if protocol_28::is_required(&inner, &error) => {
+                    outer.version = tunnel.version;
+                    inner.version = protocol_28::VERSION;
+                }
+                result => return Ok(Self::new(result?, true)),
+            }
+        }
     }
 
     fn new(connection: ServerConnection, is_tunnel: bool) -> Self {
-        let ServerConnection { socket, mut frames, server, round_trip, .. } = connection;
+        let ServerConnection { socket, mut frames, server, version, round_trip, .. } = connection;
         // The handshake has allowed only small frames.
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
         let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });
-        Self { socket, frames, requests: RequestBuffer::default(), sent: 0, info }
+        Self { socket, frames, version, requests: RequestBuffer::default(), sent: 0, info }
     }
 
     /// Adds a request to the next flush. Returns its number, or `None` if it is too large.
@@ -216,6 +228,9 @@ impl ClientConnection {
     pub fn received(&mut self) -> Result<Option<Response>, ConnectionError> {
         while let Some(frame) = self.frames.next_frame()? {
             match frame.kind {
+                FrameKind::Response if self.version == protocol_28::VERSION => {
+                    return Ok(Some(protocol_28::decode_response(frame.body)?));
+                }
                 FrameKind::Response => return Ok(Some(codec::decode(frame.body)?)),
                 FrameKind::Goodbye => return Err(ConnectionError::Closed(codec::decode(frame.body)?)),
                 FrameKind::Ping => self.info.record(codec::decode(frame.body)?),

@@ -43,6 +43,7 @@ use crate::tls::Socket;
 use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
+use crate::wire::protocol_28;
 
 /// The state of the task that serves one connection.
 struct ClientTask {
@@ -313,12 +314,17 @@ impl ClientTask {
     }
 
     /// Queues a response. Fails if the send queue has no room, because the client does not read fast enough.
-    fn respond(&mut self, response: Response) -> Result<(), CloseReason> {
+    fn respond(&mut self, mut response: Response) -> Result<(), CloseReason> {
         // Nothing may follow the reason for closing.
         if self.is_closing {
             return Ok(());
         }
-        let mut is_queued = self.output.push(FrameKind::Response, &response);
+        let is_old_client = self.requester.client.version == protocol_28::VERSION;
+        let mut is_queued = if is_old_client && let Some(old) = protocol_28::translate_response(&mut response) {
+            self.output.push(FrameKind::Response, &old)
+        } else {
+            self.output.push(FrameKind::Response, &response)
+        };
 
         // A query has no effect, so a short refusal can replace its response. A write may have been applied, so it must
         // not be reported as refused.

@@ -69,7 +69,8 @@ impl Endpoint {
             Ok(PeerIdentity::Server(server, lane)) => {
                 // Only the dialer measures the round trip.
                 let round_trip = Duration::ZERO;
-                let connection = ServerConnection { socket, frames, server, process: hello.process, round_trip };
+                let Hello { process, version, .. } = hello;
+                let connection = ServerConnection { socket, frames, server, process, version, round_trip };
                 let (done, result) = oneshot::channel();
                 // Both channels fail only while this server stops.
                 drop(event_loop.send(IncomingPeer { lane, connection, response, done }).await);

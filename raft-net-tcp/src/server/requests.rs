@@ -318,7 +318,7 @@ async fn answer_query(inbox: Inbox, query: Vec<u8>) -> Result<ResponseBody, Erro
 
 async fn report_status(tcp: Arc<TcpState>, inbox: Inbox) -> Result<ResponseBody, Error> {
     let status = tcp.status(&inbox).await?;
-    Ok(ResponseBody::of_status(status))
+    Ok(ResponseBody::Status(status.into()))
 }
 
 /// Begins a check of this server's files, without waiting for its result.

@@ -28,17 +28,21 @@ use crate::identity::CertificateOwner;
 use crate::link::Link;
 use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::wire::protocol_28;
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
 ///
-/// A release has to work with the previous one. Releases 0.3.1 and 0.4.0 share this version, so it's the only one that
-/// we accept. A release that raises it must also speak this one, and dial again with it after a refusal.
-pub const PROTOCOL_VERSION: u32 = 28;
+/// A release has to work with the previous one, so a release that raises this version must also speak the one before.
+pub const PROTOCOL_VERSION: u32 = 29;
+
+/// The oldest version that this release speaks. A connection has the version in its dialer's hello, and a dialer that
+/// an older acceptor has refused dials again with the acceptor's version.
+pub const OLDEST_PROTOCOL_VERSION: u32 = protocol_28::VERSION;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender's [`PROTOCOL_VERSION`].
+    /// The version of this connection, which is at most the sender's [`PROTOCOL_VERSION`].
     pub version: u32,
     /// The cluster of the sender.
     pub cluster: [u8; 16],
@@ -144,8 +148,8 @@ pub enum HandshakeRefusal {
 
 /// Returns the end of the text of [`HandshakeRefusal::WrongVersion`], whichever side has refused.
 fn upgrade_advice(ours: u32, yours: u32) -> &'static str {
-    if ours.min(yours) < PROTOCOL_VERSION {
-        "the other side is too old and has to upgrade through release 0.3.1"
+    if ours.min(yours) < OLDEST_PROTOCOL_VERSION {
+        "the other side is too old and has to upgrade through releases 0.3.1 and 0.4.0"
     } else {
         "upgrade the older side"
     }
@@ -227,6 +231,8 @@ pub(crate) enum Lane {
 pub(crate) struct ClientIdentity {
     pub(crate) id: u64,
     pub(crate) is_admin: bool,
+    /// The protocol version of its connection.
+    pub(crate) version: u32,
     /// The link over which its bytes arrive: its own, or that of the server whose tunnel it uses.
     pub(crate) link: Link,
     /// The owner of its certificate. `None` without TLS.
@@ -264,6 +270,7 @@ impl HandshakePolicy {
             Role::Client | Role::Admin | Role::Tunnel(_) => Ok(PeerIdentity::Client(ClientIdentity {
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
+                version: hello.version,
                 link: match u32::try_from(hello.process) {
                     Ok(gateway @ 1..) => Link::Server(NodeId(gateway)),
                     _ => Link::Client(hello.sender),
@@ -330,6 +337,8 @@ pub(crate) struct ServerConnection {
     pub(crate) server: NodeId,
     /// The process in that hello.
     pub(crate) process: u64,
+    /// The protocol version of the connection.
+    pub(crate) version: u32,
     /// The time between the two hellos. Only the dialer measures it.
     pub(crate) round_trip: Duration,
 }
@@ -340,7 +349,7 @@ pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
     tls: Option<&Tls>,
-    hello: Hello,
+    mut hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
     let mut failed = Vec::new();
     let mut first_error = None;
@@ -352,9 +361,13 @@ pub(crate) async fn connect(
         };
         match establish(socket, address, server, tls, hello).await {
             Ok(connection) => return Ok(connection),
-            Err(error) => first_error = first_error.or(Some(error)),
+            // The address hasn't failed, so dial again at once. The caller never sees this refusal.
+            Err(error) if protocol_28::is_required(&hello, &error) => hello.version = protocol_28::VERSION,
+            Err(error) => {
+                first_error = first_error.or(Some(error));
+                failed.push(reached);
+            }
         }
-        failed.push(reached);
     }
 }
 
@@ -378,7 +391,14 @@ pub(crate) async fn establish(
         (response, _) => response?,
     };
     let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
-    Ok(ServerConnection { socket, frames, server: NodeId(server), process, round_trip: sent.elapsed() })
+    Ok(ServerConnection {
+        socket,
+        frames,
+        server: NodeId(server),
+        process,
+        version: hello.version,
+        round_trip: sent.elapsed(),
+    })
 }
 
 /// Exchanges the hellos as the dialer. Returns the acceptor's hello, or refuses it if it is not the expected one.
@@ -448,7 +468,7 @@ const TLS_HANDSHAKE: &[u8] = &[22, 3];
 /// Decodes a hello. The version is checked first, because other versions may have other fields after it.
 fn parse(body: &[u8]) -> Result<Hello, HandshakeRefusal> {
     match codec::decode_next::<u32>(&mut &*body) {
-        Ok(PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
+        Ok(OLDEST_PROTOCOL_VERSION..=PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
         Ok(yours) => Err(HandshakeRefusal::WrongVersion { ours: PROTOCOL_VERSION, yours }),
         Err(_) => Err(HandshakeRefusal::NoHello),
     }
@@ -480,6 +500,7 @@ mod tests {
             PeerIdentity::Client(ClientIdentity {
                 id,
                 is_admin,
+                version: PROTOCOL_VERSION,
                 link: Link::Client(id),
                 owner: None,
                 fingerprint: None,
@@ -503,13 +524,13 @@ mod tests {
     }
 
     #[test]
-    fn an_older_version_is_told_to_upgrade_through_release_0_3_1() {
+    fn an_unsupported_old_version_is_told_which_releases_to_upgrade_through() {
         let refusal = parse(&codec::encode(&Hello { version: 27, ..hello(Role::Server) })).unwrap_err();
-        assert_eq!(refusal, HandshakeRefusal::WrongVersion { ours: 28, yours: 27 });
-        for refusal in [refusal, HandshakeRefusal::WrongVersion { ours: 27, yours: 28 }] {
-            assert!(refusal.to_string().ends_with("has to upgrade through release 0.3.1"), "{refusal}");
+        assert_eq!(refusal, HandshakeRefusal::WrongVersion { ours: 29, yours: 27 });
+        for refusal in [refusal, HandshakeRefusal::WrongVersion { ours: 27, yours: 29 }] {
+            assert!(refusal.to_string().ends_with("through releases 0.3.1 and 0.4.0"), "{refusal}");
         }
-        assert!(HandshakeRefusal::WrongVersion { ours: 28, yours: 29 }.to_string().ends_with("upgrade the older side"));
+        assert!(HandshakeRefusal::WrongVersion { ours: 29, yours: 30 }.to_string().ends_with("upgrade the older side"));
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-use super::status::{ServerDetails, ServerStatus};
+use super::status::{ServerStatus, named_fields};
 
 /// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,7 +168,7 @@ pub enum ResponseBody {
     /// The query has panicked, with this message.
     Panicked(String),
     /// The change may have begun, but was not complete in time. The status shows what it waits for.
-    #[serde(serialize_with = "rare")]
+    #[serde(with = "named_fields")]
     ChangeTimedOut(Box<ServerStatus>),
     /// The change may have begun, but the server cannot continue it.
     ChangeInterrupted,
@@ -182,25 +182,16 @@ pub enum ResponseBody {
     Empty(Box<EmptyServer>),
     /// Never sent, like [`Reserved4`](Self::Reserved4).
     Reserved18,
-    /// The current status, its details, and their [sync time](ServerDetails::sync_time).
-    #[serde(serialize_with = "rare")]
-    Status(Box<(ServerStatus, Option<ServerDetails>, Option<Duration>)>),
+    /// The current status.
+    #[serde(with = "named_fields")]
+    Status(Box<ServerStatus>),
 }
 
 impl ResponseBody {
-    /// Returns the response to [`RequestBody::Status`].
-    #[must_use]
-    pub fn of_status(mut status: ServerStatus) -> Self {
-        let details = status.details.take();
-        let sync_time = details.as_ref().and_then(|details| details.sync_time);
-        Self::Status((status, details, sync_time).into())
-    }
-
     /// Returns the status in a response to [`RequestBody::Status`], or `None` for any other response.
     pub(crate) fn into_status(self) -> Option<ServerStatus> {
-        let Self::Status(parts) = self else { return None };
-        let (status, details, sync_time) = *parts;
-        Some(ServerStatus { details: details.map(|details| ServerDetails { sync_time, ..details }), ..status })
+        let Self::Status(status) = self else { return None };
+        Some(*status)
     }
 }
 

@@ -244,7 +244,7 @@ async fn operator_with(responses: impl FnOnce(&ServerStatus) -> [ResponseBody; 2
     let mut responses = responses(&status).into_iter();
     let respond = move |body: RequestBody<'_>| {
         if !matches!(body, RequestBody::Change { .. }) {
-            return ResponseBody::of_status(status.clone());
+            return ResponseBody::Status(status.clone().into());
         }
         status.configuration_index = status.configuration_index.next();
         responses.next().unwrap()

@@ -1,0 +1,295 @@
+//! Supports protocol 28, which the servers and clients of release 0.4.0 speak.
+//!
+//! Protocol 28 encodes the fields of a status by position, while protocol 29 names them. All other frames have the same
+//! layout in both, and Raft messages need no translation because the core negotiates its own formats.
+//!
+//! Only the release after 0.4.0 has to work with it. To drop protocol 28, delete this file and the code that names it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_core::error::{Fault, Mismatch, Refusal};
+use raft_core::message::MessageKind;
+use raft_core::status::{MemberStatus, PendingUpgrade, Readiness, RoleName, SnapshotProgress};
+use raft_core::storage::{Incarnation, LineageId};
+use raft_core::{Digest, LogIndex, NodeId, Term};
+use raft_typed::codec::{self, CodecError};
+use serde::{Deserialize, Serialize};
+
+use super::handshake::{HandshakeError, HandshakeRefusal, Hello};
+use super::protocol::{Response, ResponseBody};
+use super::status::{ServerDetails, ServerStatus};
+use crate::link::Link;
+
+/// The version in a [`Hello`].
+pub(crate) const VERSION: u32 = 28;
+
+/// Returns whether the acceptor refused `hello` because it only speaks protocol 28, so the dialer should try that.
+pub(crate) fn is_required(hello: &Hello, error: &HandshakeError) -> bool {
+    hello.version > VERSION
+        && matches!(error, HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: VERSION, .. }))
+}
+
+/// Prepares a response for a client that speaks protocol 28. Every response to such a client passes through here, so
+/// this is the place to replace a value that release 0.4.0 can't decode.
+///
+/// Returns the value to send instead of `response` if protocol 28 has another layout for it.
+pub(crate) fn translate_response(response: &mut Response) -> Option<impl Serialize + use<>> {
+    let (variant, old) = match &response.body {
+        ResponseBody::Status(status) => (STATUS, OldBody::Status(StatusParts::of(status))),
+        ResponseBody::ChangeTimedOut(status) => {
+            (CHANGE_TIMED_OUT, OldBody::ChangeTimedOut(OldStatus(ServerStatus::clone(status))))
+        }
+        _ => return None,
+    };
+    Some(Box::new((response.number, variant, old)))
+}
+
+/// Decodes a response from a server that speaks protocol 28.
+pub(crate) fn decode_response(bytes: &[u8]) -> Result<Response, CodecError> {
+    let mut content = bytes;
+    let (number, variant) = codec::decode_next::<(u64, u32)>(&mut content)?;
+    let body = match variant {
+        STATUS => ResponseBody::Status(codec::decode::<StatusParts>(content)?.join().into()),
+        CHANGE_TIMED_OUT => ResponseBody::ChangeTimedOut(codec::decode::<OldStatus>(content)?.0.into()),
+        _ => return codec::decode(bytes),
+    };
+    Ok(Response { number, body })
+}
+
+/// The content of a response that has another layout in protocol 28. It follows the variant number.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum OldBody {
+    Status(StatusParts),
+    ChangeTimedOut(OldStatus),
+}
+
+/// The content of [`ResponseBody::Status`].
+#[derive(Serialize, Deserialize)]
+struct StatusParts {
+    status: OldStatus,
+    details: Option<OldDetails>,
+    sync_time: Option<Duration>,
+}
+
+impl StatusParts {
+    fn of(status: &ServerStatus) -> Self {
+        let mut status = status.clone();
+        let details = status.details.take();
+        let sync_time = details.as_ref().and_then(|details| details.sync_time);
+        Self { status: OldStatus(status), details: details.map(OldDetails), sync_time }
+    }
+
+    fn join(self) -> ServerStatus {
+        let details = self.details.map(|details| ServerDetails { sync_time: self.sync_time, ..details.0 });
+        ServerStatus { details, ..self.status.0 }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct OldStatus(#[serde(with = "StatusLayout")] ServerStatus);
+
+#[derive(Serialize, Deserialize)]
+struct OldDetails(#[serde(with = "DetailsLayout")] ServerDetails);
+
+/// The fields of a status, in the order of protocol 28. List any new field here with `#[serde(skip)]`.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ServerStatus")]
+struct StatusLayout {
+    id: NodeId,
+    role: RoleName,
+    term: Term,
+    leader: Option<NodeId>,
+    members: Vec<MemberStatus>,
+    is_changing: bool,
+    configuration_index: LogIndex,
+    first_index: LogIndex,
+    last_index: LogIndex,
+    last_terms: Vec<Term>,
+    persisted_index: LogIndex,
+    commit_index: LogIndex,
+    last_applied: LogIndex,
+    head: Option<Digest>,
+    followers: Vec<(NodeId, Option<LogIndex>)>,
+    connected: Vec<NodeId>,
+    cut: Vec<Link>,
+    has_free_space: bool,
+    growth_refusal: Option<Refusal>,
+    readiness: Readiness,
+    remarks: Vec<String>,
+    lineage: LineageId,
+    refused: Vec<(NodeId, Mismatch)>,
+    snapshot_progress: Option<SnapshotProgress>,
+    version: u32,
+    upgrade: Option<PendingUpgrade>,
+    fault: Option<Fault>,
+    silence: Duration,
+    election_timeout: Duration,
+    votes: usize,
+    applied_commands: u64,
+    sent: BTreeMap<(NodeId, MessageKind), u64>,
+    #[serde(skip)]
+    details: Option<ServerDetails>,
+}
+
+/// Like [`StatusLayout`], for the details.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ServerDetails")]
+struct DetailsLayout {
+    release: String,
+    address: Option<String>,
+    state_bytes: Option<u64>,
+    quota_bytes: Option<u64>,
+    disk: Incarnation,
+    recorded_disks: BTreeMap<NodeId, Incarnation>,
+    #[serde(skip)]
+    sync_time: Option<Duration>,
+}
+
+/// The variant number of [`ResponseBody::ChangeTimedOut`].
+const CHANGE_TIMED_OUT: u32 = 13;
+
+/// The variant number of [`ResponseBody::Status`].
+const STATUS: u32 = 19;
+
+#[cfg(test)]
+mod tests {
+    use raft_core::GroupId;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::client::connection::{ClientConnection, Identity};
+    use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+    use crate::wire::handshake::{self, Role};
+    use crate::wire::status::tests::full_status;
+
+    /// Checks that response 7 with `body` is sent as the bytes in `hex`, and that they are decoded as `decoded`.
+    fn assert_bytes(body: ResponseBody, hex: &str, decoded: ResponseBody) {
+        let mut response = Response { number: 7, body };
+        let bytes = match translate_response(&mut response) {
+            Some(old) => codec::encode(&old),
+            None => codec::encode(&response),
+        };
+        assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), hex);
+        assert_eq!(decode_response(&bytes), Ok(Response { number: 7, body: decoded }));
+        assert!((0..bytes.len()).all(|length| decode_response(&bytes[..length]).is_err()));
+    }
+
+    #[test]
+    fn a_status_has_the_bytes_of_release_0_4_0() {
+        let body = ResponseBody::Status(full_status().into());
+        assert_bytes(body.clone(), &format!("070000000000000013000000{STATUS_HEX}{DETAILS_HEX}"), body);
+    }
+
+    #[test]
+    fn a_timed_out_change_has_the_bytes_of_release_0_4_0() {
+        let body = ResponseBody::ChangeTimedOut(full_status().into());
+        let decoded = ResponseBody::ChangeTimedOut(ServerStatus { details: None, ..full_status() }.into());
+        assert_bytes(body, &format!("07000000000000000d000000{STATUS_HEX}"), decoded);
+    }
+
+    #[test]
+    fn another_response_is_unchanged() {
+        assert_bytes(ResponseBody::Done, "07000000000000000b000000", ResponseBody::Done);
+    }
+
+    /// Runs the handshake as a server that speaks only `version`, and returns whether it accepted the hello.
+    async fn greet(socket: &mut TcpStream, id: u32, version: u32) -> bool {
+        let hello = handshake::receive_hello(socket, &mut FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX)).await.unwrap();
+        if hello.version == version {
+            handshake::send(socket, FrameKind::Hello, &hello.response(NodeId(id), 1)).await.unwrap();
+        } else {
+            let refusal = HandshakeRefusal::WrongVersion { ours: version, yours: hello.version };
+            handshake::refuse::<()>(socket, refusal).await.unwrap_err();
+        }
+        hello.version == version
+    }
+
+    async fn listen() -> (TcpListener, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        (listener, address)
+    }
+
+    #[tokio::test]
+    async fn a_dialer_in_any_role_falls_back_to_protocol_28_but_no_further() {
+        for role in [Role::Server, Role::Control, Role::Probe, Role::Client, Role::Admin] {
+            for (version, connections) in [(29, 1), (28, 2), (27, 1)] {
+                let (listener, address) = listen().await;
+                let hello = Hello {
+                    version: 29,
+                    cluster: [7; 16],
+                    sender: 2,
+                    receiver: Some(1),
+                    role,
+                    group: GroupId(0),
+                    process: 1,
+                };
+                let server = async move {
+                    for _ in 0..connections {
+                        greet(&mut listener.accept().await.unwrap().0, 1, version).await;
+                    }
+                };
+                let both = async { tokio::join!(handshake::connect(&address, None, None, hello), server) };
+                match timeout(PATIENCE, both).await.unwrap().0 {
+                    Ok(connection) => assert_eq!(connection.version, version),
+                    Err(error) => assert!(version == 27 && matches!(error, HandshakeError::Refused(_)), "{error}"),
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_gateway_and_the_server_behind_a_tunnel_each_get_their_own_version() {
+        for (gateway, far, connections) in [(29, 29, 1), (28, 29, 2), (29, 28, 2), (28, 28, 3)] {
+            let (listener, address) = listen().await;
+            let expected = Response { number: 1, body: ResponseBody::Status(full_status().into()) };
+            let mut response = expected.clone();
+            let servers = async move {
+                for _ in 0..connections {
+                    let socket = &mut listener.accept().await.unwrap().0;
+                    if greet(socket, 1, gateway).await && greet(socket, 2, far).await {
+                        match far {
+                            VERSION => {
+                                handshake::send(
+                                    socket,
+                                    FrameKind::Response,
+                                    &translate_response(&mut response).unwrap(),
+                                )
+                                .await
+                            }
+                            _ => handshake::send(socket, FrameKind::Response, &response).await,
+                        }
+                        .unwrap();
+                    }
+                }
+            };
+            let identity = Identity { cluster: [7; 16], group: GroupId(0), client: 9, role: Role::Client, tls: None };
+            let client = async {
+                let connected = ClientConnection::connect_through(&address, None, NodeId(2), &identity, || {}).await;
+                assert_eq!(connected.unwrap().receive().await.unwrap(), expected);
+            };
+            timeout(PATIENCE, async { tokio::join!(client, servers) }).await.unwrap();
+        }
+    }
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// The encoding of `full_status()` in release 0.4.0, without its details.
+    const STATUS_HEX: &str = "\
+        01000000030000000200000000000000010300000001000000000000000100000003000000010300000000000000613a310104000000\
+        000000000500000000000000060000000000000001000000000000000700000000000000080000000000000009000000000000000a00\
+        00000000000001abababababababababababababababababababababababababababababababab020000000000000002000000010b00\
+        00000000000003000000000100000000000000020000000100000000000000010000000c0000000000000001010a0000000d00000000\
+        0000000400000001000000000000000400000000000000736c6f77ffffffffffffffff010000000000000003000000000000000e0000\
+        00000000001b0000000000000001000000000f0000000000000010000000011100000001000000000000000200000001010000001200\
+        000000000000130000000000000000000000000000000000000000a3e111140000000000000015000000000000000100000000000000\
+        02000000040000001600000000000000";
+
+    /// The details and the sync time that follow it in a response to a status request.
+    const DETAILS_HEX: &str = "\
+        010500000000000000302e342e30010300000000000000613a3101170000000000000001180000000000000019000000000000000100\
+        000000000000010000001a00000000000000010000000000000000a0bb0d00";
+}
