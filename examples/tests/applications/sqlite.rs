@@ -2,6 +2,7 @@
 
 use raft_net_tcp::{Cause, Database as _};
 use raft_suite::DatabaseHarness;
+use raft_suite::internals::FileTrace;
 use serde_json::{Value, json};
 
 use crate::sqlite::{Rows, Sqlite, Statement, lock, run};
@@ -116,6 +117,29 @@ fn s12_a_full_database_is_not_a_reply() {
     lock(&sqlite.writer).execute_batch("PRAGMA max_page_count=10").unwrap();
     let error = sqlite.apply(statement("INSERT INTO t VALUES (zeroblob(100000))")).unwrap_err();
     assert_eq!(error.to_string(), "database or disk is full");
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn d4_the_wal_with_its_name_and_each_checkpoint_are_synced() {
+    let Some(mut trace) = FileTrace::start() else { return };
+    let mut sqlite = Sqlite::open("db".as_ref()).unwrap();
+    // `flush` relies on SQLite to make the name of the WAL durable.
+    let opening = trace.take();
+    let mut since_wal = opening.iter().skip_while(|operation| *operation != "create db/data.db-wal");
+    assert!(since_wal.any(|operation| operation == "sync db"), "{opening:?}");
+
+    sqlite.begin().unwrap();
+    execute(&mut sqlite, "CREATE TABLE t (a)").unwrap();
+    sqlite.commit(std::iter::empty()).unwrap();
+    sqlite.flush().unwrap();
+    assert_eq!(trace.take(), ["write db/data.db-wal", "sync db/data.db-wal"]);
+
+    // A snapshot begins with a checkpoint, which may only empty the WAL once the main file is durable.
+    drop(sqlite.snapshot().unwrap());
+    let checkpoint = trace.take();
+    let mut since_sync = checkpoint.iter().skip_while(|operation| *operation != "sync db/data.db");
+    assert!(since_sync.any(|operation| operation == "truncate db/data.db-wal"), "{checkpoint:?}");
 }
 
 fn in_transaction(statements: &[&str]) -> (tempfile::TempDir, Sqlite) {

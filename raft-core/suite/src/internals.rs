@@ -5,6 +5,7 @@ pub use crate::buffered::{BufferedStorage, short_hash};
 pub use crate::cluster::{
     Cluster, ClusterStep, ClusterStorage, StepObserver, all_entries, entries_between, snapshot_chunks, state_digest,
 };
+pub use crate::file_trace::FileTrace;
 
 /// A test with many seeds or inputs can take every n-th one, and this is n. It is 1, unless the environment variable
 /// `PROPTEST_CASES` asks for fewer cases than the 256 of `proptest`. It is odd, so that a sample has all alignments.

@@ -21,6 +21,7 @@ mod buffered;
 mod cluster;
 mod crash;
 mod database;
+mod file_trace;
 #[doc(hidden)]
 pub mod internals;
 mod model;

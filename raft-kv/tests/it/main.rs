@@ -7,3 +7,5 @@ mod golden;
 mod literal_oracle;
 #[cfg(test)]
 mod literal_texts;
+#[cfg(test)]
+mod syncs;

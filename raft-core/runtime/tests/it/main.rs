@@ -16,5 +16,6 @@ mod latency;
 mod migrations;
 mod random_faults;
 mod support;
+mod syncs;
 mod versions;
 mod writes;
