@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_core::GroupId;
 use raft_core::storage::{FormerMembership, Incarnation, LineageId};
+use raft_core::{Configuration, GroupId, NodeId};
 use raft_kv::internals::FileOperation::{Create, Remove, Rename, Write};
 use raft_kv::internals::{Disk as _, HostDirectory, repair};
-use raft_kv::log::FileDisk;
+use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions};
 use raft_suite::internals::FileTrace;
 
 #[test]
@@ -134,6 +134,25 @@ fn d4_each_change_of_the_former_membership_is_synced() {
     let renamed = store(Some(FormerMembership { was_voter: false, ..FORMER }));
     assert_eq!(renamed, [&format!("rename {MARKER} {learner}"), "sync ."]);
     assert_eq!(store(None), [&format!("remove {learner}"), "sync ."]);
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn d4_a_reset_syncs_the_subdirectories_that_it_moves_before_it_creates_a_log() {
+    let Some(mut trace) = FileTrace::start() else { return };
+    let disk = open_host(&mut trace, &["data/archive", "data/damaged"]).disk(GroupId(0), || ()).unwrap();
+    trace.take();
+
+    let genesis = Genesis::new(ClusterId([7; 16]), Configuration::new([NodeId(1)]));
+    repair::reset(disk, &genesis, Incarnation(3), LogOptions::default(), FORMER).unwrap();
+    let operations = trace.take();
+    let membership = format!("create data/{MARKER}");
+    let markers = [&membership, "sync data", "create data/starting-over", "sync data"];
+    let aside = &["mkdir data/aside-1", "sync data"];
+    let archive = &["rename data/archive data/aside-1/archive", "sync data/aside-1", "sync data"];
+    let damaged = &["rename data/damaged data/aside-1/damaged", "sync data/aside-1", "sync data"];
+    let before_log = [markers.as_slice(), aside, archive, damaged].concat();
+    assert_eq!(operations[..before_log.len()], before_log);
 }
 
 #[test]

@@ -137,6 +137,10 @@ pub fn reset(
         let from = dir.join(below);
         let moved = std::fs::rename(&from, to.join(below));
         moved.map_err(|error| OpenError::Disk(DiskError::io("rename", &from, &error)))?;
+        // The new name is synced first, so that a power failure can't leave the subdirectory without any name.
+        for parent in [&to, &dir] {
+            system::sync_dir(parent).map_err(|error| OpenError::Disk(DiskError::io("sync", parent, &error)))?;
+        }
     }
 
     let log = BlockLog::create(disk, genesis.clone(), new, options)?;
