@@ -91,8 +91,8 @@ use free_space::FreeSpace;
 use reclaim::PendingReclaim;
 pub(crate) use repair::{belongs_to_log, has_log};
 use seal::{LogEnd, SEAL, Seal, StoredSeal};
+pub(crate) use segments::{ARCHIVE, RECEIVING, SEGMENT};
 use segments::{PARTIAL, Segment, Segments, is_snapshot, segment_name, segment_number};
-pub(crate) use segments::{RECEIVING, SEGMENT};
 use write::PendingWrite;
 
 /// Options of a log.

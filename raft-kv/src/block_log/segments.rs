@@ -24,7 +24,7 @@ pub(crate) const RECEIVING: &str = "receiving-";
 pub(super) const PARTIAL: &str = "partial-";
 
 /// The directory for old segments, if the log archives them instead of deleting them.
-pub(super) const ARCHIVE: &str = "archive";
+pub(crate) const ARCHIVE: &str = "archive";
 
 pub(crate) const SEGMENT: &str = "segment-";
 const SNAPSHOT: &str = "snapshot-";

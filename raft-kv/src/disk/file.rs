@@ -21,6 +21,7 @@ use raft_core::GroupId;
 
 use super::lock::LOCK_NAME;
 use super::{Disk, DiskError, FileOperation};
+use crate::block_log::ARCHIVE;
 use crate::system::{FileExt as _, FileId};
 
 mod device;
@@ -82,7 +83,11 @@ impl FileDisk {
     fn new(dir: PathBuf, group: GroupLock, notify: Notify) -> Result<Self, DiskError> {
         let names = list(&dir)?;
         // An earlier process may have crashed between a change of the names and its sync. Recovery relies on these
-        // names, so they must be durable.
+        // names, so they must be durable. The archive comes first, as it does after a segment is moved there.
+        let archive = dir.join(ARCHIVE);
+        if archive.is_dir() {
+            sync_dir(&archive)?;
+        }
         sync_dir(&dir)?;
         let directory = Arc::new(Directory::new(&dir, Arc::clone(&group.host.device)));
         for (name, entry) in &names {

@@ -76,6 +76,16 @@ fn d4_a_start_syncs_the_directories_that_already_exist() {
     assert_eq!(trace.take(), ["sync data/groups", "sync data", "sync data/groups/7"]);
 }
 
+/// A crash may have come between the move of a segment to the archive and the syncs of the two directories.
+#[test]
+#[ignore = "needs strace"]
+fn d4_a_start_syncs_the_archive_before_the_directory_of_the_log() {
+    let Some(mut trace) = FileTrace::start() else { return };
+    let host = open_host(&mut trace, &["data/archive"]);
+    host.disk(GroupId(0), || ()).unwrap();
+    assert_eq!(trace.take(), ["sync data/archive", "sync data"]);
+}
+
 #[test]
 #[ignore = "needs strace"]
 fn d4_the_type_of_a_group_is_synced_with_its_name() {
