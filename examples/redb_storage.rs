@@ -8,6 +8,7 @@
 //! transaction. `tests/applications/redb_storage.rs` shows how to check a storage with the conformance suite.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -22,9 +23,20 @@ const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft");
 pub(crate) struct Redb(pub(crate) Database);
 
 impl Redb {
-    /// Creates the file if it does not exist.
+    /// Creates the file and its directories if they do not exist.
     fn open(path: &Path) -> Result<Self, redb::Error> {
-        let backend = Self(Database::create(path)?);
+        let path = std::path::absolute(path)?;
+        let dirs = path.ancestors().skip(1);
+        let missing_dirs = dirs.clone().take_while(|dir| !dir.exists()).count();
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        let backend = Self(Database::create(&path)?);
+        // redb syncs only the file, but a power failure can undo a new name until its directory is synced too.
+        // `File::open` can't open a directory on Windows.
+        if cfg!(unix) {
+            for dir in dirs.take(missing_dirs + 1) {
+                File::open(dir)?.sync_all()?;
+            }
+        }
         // Creates the table, which a read cannot do.
         backend.commit(&[])?;
         Ok(backend)
@@ -85,7 +97,6 @@ impl Application for Counter {
 }
 
 pub(crate) async fn start(options: RaftOptions, dir: PathBuf, network: Network) -> Result<Raft<Counter>, Cause> {
-    std::fs::create_dir_all(&dir)?;
     let path = dir.join(format!("{}.redb", options.id));
     let builder = Raft::builder(options)
         .storage(move |context: &StorageContext| Ok(BlockingStorage::open(Redb::open(&path)?, context)?))

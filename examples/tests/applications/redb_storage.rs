@@ -10,6 +10,7 @@ use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;
 use raft_runtime::{BlockingBackend as _, BlockingStorage, Raft, RaftOptions, ServerError, StorageContext};
 use raft_suite::StorageHarness;
+use raft_suite::internals::FileTrace;
 use redb::{BackendError, Database, StorageBackend};
 
 use crate::redb_storage::{self, Counter, Network, Redb};
@@ -67,6 +68,21 @@ async fn remove_leader(servers: &mut Vec<Raft<Counter>>) -> Raft<Counter> {
 }
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[tokio::test]
+#[ignore = "needs strace"]
+async fn d4_the_names_of_a_new_file_and_its_new_directories_are_synced() {
+    let Some(mut trace) = FileTrace::start() else { return };
+    let options = RaftOptions::new(1, [(1, "one")]);
+    let raft = redb_storage::start(options, "data/redb".into(), Network::default()).await.unwrap();
+    raft.shutdown().await.unwrap();
+
+    let mut operations = trace.take();
+    // The writes and syncs of the file itself are up to redb.
+    operations.retain(|operation| operation.starts_with("create") || !operation.ends_with("1.redb"));
+    let created = ["mkdir data", "mkdir data/redb", "create data/redb/1.redb"];
+    assert_eq!(operations, [created, ["sync data/redb", "sync data", "sync ."]].concat());
+}
 
 #[test]
 fn the_storage_conforms_with_crashes_and_failures() {
