@@ -7,8 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_core::storage::{FormerMembership, Incarnation, LineageId};
-use raft_core::{Configuration, GroupId, NodeId};
+use raft_core::storage::{self, FormerMembership, HardState, Incarnation, LineageId, WriteId, WriteOp};
+use raft_core::{Configuration, GroupId, NodeId, Storage as _, Term};
+use raft_kv::BlockLog;
 use raft_kv::internals::FileOperation::{Create, Remove, Rename, Write};
 use raft_kv::internals::{Disk as _, HostDirectory, repair};
 use raft_kv::log::{ClusterId, FileDisk, Genesis, LogOptions};
@@ -153,8 +154,7 @@ fn d4_a_reset_syncs_the_subdirectories_that_it_moves_before_it_creates_a_log() {
     let disk = open_host(&mut trace, &["data/archive", "data/damaged"]).disk(GroupId(0), || ()).unwrap();
     trace.take();
 
-    let genesis = Genesis::new(ClusterId([7; 16]), Configuration::new([NodeId(1)]));
-    repair::reset(disk, &genesis, Incarnation(3), LogOptions::default(), FORMER).unwrap();
+    repair::reset(disk, &genesis(), Incarnation(3), LogOptions::default(), FORMER).unwrap();
     let operations = trace.take();
     let membership = format!("create data/{MARKER}");
     let markers = [&membership, "sync data", "create data/starting-over", "sync data"];
@@ -163,6 +163,25 @@ fn d4_a_reset_syncs_the_subdirectories_that_it_moves_before_it_creates_a_log() {
     let damaged = &["rename data/damaged data/aside-1/damaged", "sync data/aside-1", "sync data"];
     let before_log = [markers.as_slice(), aside, archive, damaged].concat();
     assert_eq!(operations[..before_log.len()], before_log);
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn d16_a_restore_syncs_its_writes_and_its_seal_before_it_removes_its_marker() {
+    let Some(mut trace) = FileTrace::start() else { return };
+    let log = BlockLog::begin_restore(Path::new("data"), None, genesis(), Incarnation(1), LogOptions::default());
+    let mut log = log.unwrap();
+    let op = WriteOp::HardState(HardState { current_term: Term(1), ..HardState::default() });
+    log.write(storage::Write { id: WriteId(1), op }).unwrap();
+    log.finish_restore().unwrap();
+
+    let mut operations = trace.take();
+    // Another thread prepares the next segment meanwhile, and syncs the directory at any time.
+    operations.retain(|operation| !operation.contains("spare") && operation != "sync data");
+    let segment = ["write data/segment-0000000000000001", "sync data/segment-0000000000000001"].as_slice();
+    let seal_slot = &["write data/seal", "sync data/seal"];
+    let end = [segment, seal_slot, seal_slot, &["remove data/restoring"]].concat();
+    assert_eq!(operations[operations.len() - end.len()..], end);
 }
 
 #[test]
@@ -225,6 +244,10 @@ fn open_disk_with_file(trace: &mut FileTrace, file: &str) -> FileDisk {
     disk.settle(&[Create { file }]).unwrap();
     trace.take();
     disk
+}
+
+fn genesis() -> Genesis {
+    Genesis::new(ClusterId([7; 16]), Configuration::new([NodeId(1)]))
 }
 
 fn wait_until(mut condition: impl FnMut() -> bool) {
