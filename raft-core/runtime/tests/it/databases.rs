@@ -22,6 +22,9 @@ use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, virtual_
 pub(crate) struct File {
     pub(crate) rows: Vec<u64>,
     pub(crate) metadata_rows: BTreeMap<u32, Vec<u8>>,
+    /// Whether a power failure could undo the last change.
+    pub(crate) needs_flush: bool,
+    flushes: u64,
     is_open: bool,
     is_full: bool,
     has_reader: bool,
@@ -97,10 +100,14 @@ impl Database for Table {
             if row == DELETE { file.rows.clear() } else { file.rows.push(row) }
         }
         file.metadata_rows.extend(metadata_rows);
+        file.needs_flush = true;
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), Cause> {
+        let mut file = self.file.lock().unwrap();
+        file.needs_flush = false;
+        file.flushes += 1;
         Ok(())
     }
 
@@ -144,7 +151,7 @@ impl Database for Table {
     }
 
     fn clear(&mut self) -> Result<(), Cause> {
-        *self.file.lock().unwrap() = File { is_open: true, ..File::default() };
+        *self.file.lock().unwrap() = File { is_open: true, needs_flush: true, ..File::default() };
         Ok(())
     }
 }
@@ -205,6 +212,13 @@ async fn s12_a_restart_applies_nothing_again_and_a_new_server_gets_a_snapshot() 
     let new = cluster.add_server().await.with_timeout(PATIENCE);
     assert_eq!(new.read(Table::rows).await.unwrap(), rows);
     assert_eq!([1, 2].map(|id| file(NodeId(id)).lock().unwrap().applied), [rows.len() as u64, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn s12_a_server_that_compacts_its_log_flushes_its_database() {
+    let (cluster, file) = start(1).await;
+    fill(&cluster.leader().await.with_timeout(PATIENCE)).await;
+    assert!(file(NodeId(1)).lock().unwrap().flushes > 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -367,6 +381,7 @@ async fn a_delete_clears_the_database_of_an_open_or_a_closed_group() {
         host.force_delete(id).await.unwrap();
         let file = file.lock().unwrap();
         assert!(file.rows.is_empty() && file.metadata_rows.is_empty() && !file.is_open);
+        assert!(!file.needs_flush, "a power failure would bring the rows back");
     }
 }
 

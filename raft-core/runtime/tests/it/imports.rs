@@ -80,6 +80,13 @@ async fn a9_the_import_of_a_database_can_be_repeated_after_each_write() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a9_an_import_flushes_the_database() {
+    let file = existing_file();
+    import(&Log::default(), Table::on_disk(file.clone())).await.unwrap();
+    assert!(!file.lock().unwrap().needs_flush);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a9_the_import_of_a_large_state_can_be_repeated_and_migrates_it_once() {
     let existing = Notes { text: "x".repeat(3 << 20), ..Notes::default() };
     let migrated = Notes { migrations: vec![2], ..existing.clone() };
