@@ -43,7 +43,6 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use serde::de::DeserializeOwned;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -99,22 +98,21 @@ async fn run(Settings { id, peers, address, certs, restore }: Settings) -> Resul
     let tls = Tls::load(&certs, id).map_err(|error| format!("cannot load certificates from {certs:?}: {error}"))?;
     let mut options = RaftOptions::new(id, (1_u32..).zip(peers));
     options.address = address;
-    // With `join`, only `init` creates a cluster, so a server that has lost its disk can start with the same options.
+    // With `join`, only `init` creates a cluster, so the same options also suit a server that is added later.
     options.join = true;
 
     let builder = || Raft::builder(options.clone()).storage(BlockFiles::new(format!("data/http-{id}")));
     if let Some(backup) = restore {
         builder().restore(backup, Counter::default()).await?;
     }
-    let transport_tls = tls.clone();
-    let raft = builder().transport(|inbox| Http::start(inbox, transport_tls)).start(Counter::default()).await?;
+    let raft = builder().transport(|inbox| Http::start(inbox, tls)).start(Counter::default()).await?;
 
     // In a real service, these commands would be part of its own API.
     let (typed, mut lines) = mpsc::channel(1);
     std::thread::spawn(move || stdin().lines().map_while(Result::ok).try_for_each(|line| typed.blocking_send(line)));
     loop {
         tokio::select! {
-            Some(line) = lines.recv() => match execute(&raft, &tls, &line).await {
+            Some(line) = lines.recv() => match execute(&raft, &line).await {
                 Ok(reply) => println!("{reply}"),
                 Err(error) => println!("error: {error}"),
             },
@@ -125,10 +123,10 @@ async fn run(Settings { id, peers, address, certs, restore }: Settings) -> Resul
     }
 }
 
-async fn execute(raft: &Raft<Counter>, tls: &Tls, line: &str) -> Result<String, Cause> {
+async fn execute(raft: &Raft<Counter>, line: &str) -> Result<String, Cause> {
     match line.split_whitespace().collect::<Vec<_>>().as_slice() {
         ["init"] => {
-            let is_new = raft.init(|id, address| fetch(tls.clone(), id, address, "/report")).await?;
+            let is_new = raft.init().await?;
             Ok(if is_new { "created the cluster" } else { "the cluster already exists" }.into())
         }
         ["add", id, address] => {
@@ -210,7 +208,7 @@ impl Transport for Http {
     fn confirm_address(&mut self, id: NodeId, disk: Incarnation) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
         // This needs a new connection, because an open one may still lead to the machine that had the address before.
-        let check = fetch(self.tls.clone(), id, peer.address.clone(), "/disk");
+        let check = fetch_disk(self.tls.clone(), id, peer.address.clone());
         peer.checks.spawn(async { (check.await.ok(), Instant::now()) });
 
         let mut is_confirmed = false;
@@ -257,9 +255,9 @@ async fn send_queued(mut queued: mpsc::Receiver<Message>, tls: Tls, id: NodeId, 
     }
 }
 
-/// Asks a server one question over a new connection.
-async fn fetch<T: DeserializeOwned>(tls: Tls, id: NodeId, address: String, path: &str) -> Result<T, Cause> {
-    let response = within_timeout(async { post(&mut tls.connect(id, &address).await?, path, Vec::new()).await });
+/// Asks a server for the id of its disk, over a new connection.
+async fn fetch_disk(tls: Tls, id: NodeId, address: String) -> Result<Incarnation, Cause> {
+    let response = within_timeout(async { post(&mut tls.connect(id, &address).await?, "/disk", Vec::new()).await });
     Ok(codec::decode(&response.await?)?)
 }
 
@@ -312,7 +310,6 @@ async fn respond(inbox: &Inbox, peer: NodeId, request: Request<Body>) -> Result<
             }
             Ok(Vec::new())
         }
-        "/report" => Ok(codec::encode(&inbox.init_report().await?)),
         "/disk" => Ok(codec::encode(&inbox.status().borrow().as_ref().ok_or("the storage isn't open")?.incarnation)),
         path => Err(format!("unknown path {path}").into()),
     }

@@ -12,7 +12,6 @@ use raft_core::config::SharedSettings;
 use raft_core::error::{Fault, Mismatch, StartError, StorageError};
 use raft_core::status::{Readiness, Status};
 use raft_kv::KvMachine;
-use raft_kv::internals::inspect::Inspection;
 use raft_kv::log::OpenError;
 use raft_net_kv::FrontEnds;
 use raft_net_tcp::internals::port_of;
@@ -74,9 +73,9 @@ pub struct ServerArgs {
     pub(crate) advertise: Option<String>,
     /// Join an existing cluster instead of creating a new one
     ///
-    /// With this option, a server that has no data never creates a cluster on its own, so you can leave the option set
-    /// permanently. Run `raftkv client init` to create a new cluster, or `raftkv client add ID HOST:PORT` to add a new
-    /// server to an existing one.
+    /// Without this option, the listed servers create a cluster if all of them are empty. With it, a server that has no
+    /// data waits, and you can leave it set permanently. Run `raftkv client init` to create a new cluster, or `raftkv
+    /// client add ID HOST:PORT` to add a new server to an existing one.
     #[arg(long, help_heading = "Cluster")]
     pub(crate) join: bool,
     /// Prefer the server with this id as the leader [default: none]
@@ -496,10 +495,8 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     let Options { raft, files, tcp, .. } = &mut options;
     raft.join = args.join;
     raft.address = Some(own_address.clone());
-    // Numbered servers share a directory, so the files of server 1 show whether their number has changed (fault A7).
-    let first = Inspection::genesis_of(&args.data_dir.join("server-1"));
-    let has_changed = first.is_some_and(|genesis| genesis.configuration.members() != shared.members());
-    raft.waits_for_all_members = !shared.peers.is_empty() || has_changed;
+    // Numbered servers usually share a directory, in which a majority can check that the others have no data.
+    raft.waits_for_all_members = !shared.peers.is_empty();
     raft.cluster.clone_from(&shared.cluster);
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));

@@ -2,6 +2,7 @@
 //! They are not a part of the API: any release may change them.
 
 pub use crate::host::{Activity, Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
+pub use crate::node::extensions::founding::StalledFounding;
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
 pub use crate::replica::apply::decoding::check_entry;
 pub use crate::replica::apply::import::Import;
@@ -12,10 +13,10 @@ pub use crate::replica::writes::portion::PORTION_BYTES_MAX;
 pub use crate::traits::state_machine::CheckCommand;
 pub use crate::types::entry::batch::{Batch, Commands};
 pub use crate::types::entry::skip::SkipDecision;
-pub use crate::types::init::EmptyServer;
+pub use crate::types::founding::{EmptyServer, ListSource, Proposal};
 pub use crate::types::message::cluster_request::ClusterMessage;
 pub use crate::types::message::recovery::RecoveryMessage;
-pub use crate::types::message::{Forward, Greeting, StateDigest, StateReport, StateSource};
+pub use crate::types::message::{Forward, Greeting, Greeting28, StateDigest, StateReport, StateSource};
 
 #[cfg(feature = "marks")]
 pub mod marks {

@@ -60,7 +60,7 @@
 //!         }
 //!     }
 //! }
-//! assert_eq!(applied.len(), 3, "the leader's no-op, the members with their disks, and the proposal");
+//! assert_eq!(applied.len(), 3, "the members with their disks, the leader's no-op, and the proposal");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -217,7 +217,7 @@ pub mod error {
         ConfigError, DatabaseError, DecodeError, Fault, Mismatch, Obstacle, PeerFault, Refusal, RejoinDelay,
         RestoreError, StartError, StorageError, UnreadableEntry, UnsupportedVersion,
     };
-    pub use crate::types::init::InitRefusal;
+    pub use crate::types::founding::InitRefusal;
 }
 
 /// The types that an implementation of [`StateMachine`] uses.

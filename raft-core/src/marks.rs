@@ -137,7 +137,12 @@ marks! {
     DiskReplaced "An empty disk greets in place of a silent member, whose progress is reset (M10)."
     IncarnationsRecorded "A leader records the incarnations of members in the configuration (M10)."
 
-    LineageAdopted "A server takes over the lineage of a peer, without having its first configuration (M12)."
+    SeatVacated "A leader vacates the seat of a voter that has lost its disk (M10)."
+
+    FoundingPromised "A disk promises the first configuration of a cluster (M12)."
+    ClusterFounded "A server writes the configuration that all of its disks have promised (M12)."
+    GrowthOfSoleFounderRefused "A cluster may not grow, because its only voter would found alone again (M12)."
+    LineageAdopted "An empty server takes over the lineage of a peer (M12)."
     OtherLineageRefused "A server refuses a peer of another lineage (M13)."
 
     StateDecided "The leader appends the result of a comparison of the states to the log (I12)."

@@ -32,11 +32,14 @@ use crate::types::event::Event;
 use crate::types::message::{Body, Message};
 use crate::types::settings::{OwnSettings, SharedSettings};
 use crate::types::{Digest, Entry, Incarnation, LineageId, LogIndex, NodeId, Term, WriteId};
+use extensions::founding::FOUNDING_TERM;
+use extensions::protocol_28::PeerProtocols;
 use extensions::slow_link::SlowTransfers;
 use state::configurations::Configurations;
 use state::disk_identity::{DiskIdentity, HandledMessage, ReplacementReport};
 use state::disk_latency::DiskLatency;
 use state::forwarded_reads::ForwardedReads;
+use state::founding::Founding;
 use state::known_peers::KnownPeers;
 use state::log::Log;
 use state::read_rounds::ConfirmedRead;
@@ -66,6 +69,9 @@ pub struct Node<S> {
     settings: OwnSettings,
     /// The peers that this server waits for, or refuses (`greeting.rs`).
     peers: KnownPeers,
+    protocols: PeerProtocols,
+    /// This server's promise and proposal while it is empty (`founding.rs`). The promise is persistent.
+    founding: Founding,
     /// The sender of the message that the current step handles, so that a response goes to the same disk. `None` for
     /// other events.
     handled: Option<HandledMessage>,
@@ -104,6 +110,8 @@ pub struct Node<S> {
     /// The value of `election_elapsed` at which this server starts an election.
     randomized_election_timeout: u32,
     rng: ChaCha8Rng,
+    /// Whether the caller has asked for an election that could not begin yet.
+    is_campaign_due: bool,
     /// Tick before which this server does not vote, because a leader's lease may rely on it (`lease.rs`).
     lease_promise_end: u64,
     /// Tick before which this server asks its leader to announce each commit: see [`Event::SetWatched`].
@@ -147,29 +155,34 @@ impl<S: Storage> Node<S> {
     /// The configuration is invalid, or the storage cannot be read.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         config.validate()?;
-        let HardState { current_term, voted_for, lineage, has_joined } = storage.hard_state()?;
+        let on_disk = storage.hard_state()?;
         // A reset has emptied the storage, but the server still belongs to its former lineage.
-        let lineage = match config.rejoin {
-            Some(former) if !lineage.is_known() => former.lineage,
-            _ => lineage,
+        let stored = match config.rejoin {
+            Some(former) if former.lineage.is_known() && !on_disk.adopted_lineage().is_known() => {
+                HardState { current_term: on_disk.current_term.max(FOUNDING_TERM), lineage: former.lineage, ..on_disk }
+            }
+            _ => on_disk,
         };
+        let HardState { current_term, voted_for, has_joined, .. } = stored;
         let configurations = Configurations::open(&storage)?;
         let log = Log::open(&storage, config.tail_bytes)?;
         check_log(&log, current_term)?;
 
-        // A server that joins a cluster must never create one. A storage that was created to join has no initial
-        // members.
-        let joins = has_joined || config.rejoin.is_some() || configurations.current().voters().is_empty();
-        let identity = DiskIdentity {
-            id: config.id,
-            incarnation: storage.incarnation(),
-            is_initial_member: config.is_initial_member && !joins,
-        };
+        // An empty storage records that its server joins a cluster, so that it founds none by itself after a restart
+        // with other options. A storage that was created to join has no initial members.
+        let joins = !config.is_initial_member || configurations.current().voters().is_empty();
+        let begins_to_join = joins && !has_joined && log.last().index == LogIndex(0);
+        let identity = DiskIdentity { id: config.id, incarnation: storage.incarnation() };
+        // The paper's protocol has no greetings to wait for.
+        let start_wait_ticks =
+            if identity.incarnation.is_known() { config.election_timeout_ticks.min(config.discovery_ticks) } else { 0 };
 
         let mut node = Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
             settings: OwnSettings::new(shared_settings(&config, &storage)),
-            peers: KnownPeers::new(identity.other_initial_members(configurations.current()), config.discovery_ticks),
+            peers: KnownPeers::new(start_wait_ticks, config.discovery_ticks),
+            protocols: PeerProtocols::default(),
+            founding: Founding { promise: stored.promise(), ..Founding::default() },
             config,
             storage,
             identity,
@@ -180,9 +193,9 @@ impl<S: Storage> Node<S> {
             current_term,
             voted_for,
             log,
-            lineage,
-            has_joined,
-            hard_state_changed: false,
+            lineage: stored.adopted_lineage(),
+            has_joined: has_joined || begins_to_join,
+            hard_state_changed: begins_to_join || stored != on_disk,
             role: Role::Follower { leader: None },
             configurations,
             gate: WriteGate::default(),
@@ -191,6 +204,7 @@ impl<S: Storage> Node<S> {
             now: 0,
             election_elapsed: 0,
             randomized_election_timeout: 0,
+            is_campaign_due: false,
             lease_promise_end: 0,
             // A node counts as watched until its caller reports otherwise.
             watched_until: u64::MAX,
@@ -208,7 +222,6 @@ impl<S: Storage> Node<S> {
             fault: None,
         };
 
-        node.record_join();
         node.reset_election_timer();
         if node.current_term > Term(0) && node.may_have_other_leader() {
             // This server may have promised its leader not to vote, shortly before it restarted.
@@ -306,10 +319,11 @@ impl<S: Storage> Node<S> {
             Event::SetWatched(is_watched) => self.set_watched(is_watched),
             Event::RequestReadIndex => self.request_read_index_if_idle(),
             Event::PipelineReads => self.on_pipeline_reads(),
-            Event::Init(others) => self.on_init(&others),
-            Event::Campaign => self.start_pre_vote()?,
+            Event::Init(members) => self.on_init(members.map(|members| *members)),
+            Event::StandIn(proposal) => self.advance_founding(Some(*proposal)),
+            Event::Campaign => self.on_campaign()?,
             Event::ChangeMembership(change) => self.on_membership_change(change)?,
-            Event::ReplaceDisk(learner, disk) => self.on_replace_disk(learner, disk)?,
+            Event::ReplaceDisk(member, disk) => self.on_replace_disk(member, disk)?,
             Event::TransferLeadership(target) => self.on_transfer_leadership(target),
             Event::ResignLeadership => self.transfer_to_best_voter(),
             Event::Persisted(write) => self.on_persisted(write)?,
@@ -351,7 +365,9 @@ impl<S: Storage> Node<S> {
         self.disk.set_queue_position(queue_position);
 
         self.tick_forwarded_reads();
-        self.tick_discovery();
+        self.tick_founding();
+        self.tick_greetings();
+        self.resume_campaign()?;
         self.tick_receiving();
 
         if !matches!(self.role, Role::Leader(_)) {
@@ -378,8 +394,7 @@ impl<S: Storage> Node<S> {
         }
 
         // Terms and logs can only be compared within one lineage, and between servers with equal settings.
-        self.adopt_lineage(&message)?;
-        if !self.admit(&message) {
+        if !self.admit(&message)? {
             return Ok(());
         }
 
@@ -413,8 +428,8 @@ impl<S: Storage> Node<S> {
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
             Body::Receiving => self.on_peer_receiving(from),
-            Body::Greeting(_) | Body::Recovery(_) => {} // Handled above.
-            Body::Cluster(_) => {}                      // For a `Replica`.
+            Body::Greeting(_) | Body::Greeting28(_) | Body::Recovery(_) => {} // Handled above.
+            Body::Cluster(_) => {}                                            // For a `Replica`.
             Body::Forward(request) => self.on_forward(from, *request),
             Body::ForwardResponse(response) => self.on_forward_response(from, *response),
         }

@@ -223,7 +223,7 @@ impl<S: DamagedStorage + ?Sized> Recovery<S> {
             // An empty server greets the others before it creates a cluster. This server may have the only copy of the
             // data, so it must prevent that (fault M12). A greeting has no id of a recovery to repeat, so the response
             // has 0.
-            Body::Greeting(greeting) if !greeting.is_response => return self.send(from, 0, Content::Closed),
+            _ if body.asks_for_greeting() => return self.send(from, 0, Content::Closed),
             _ => return,
         };
 

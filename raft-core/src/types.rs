@@ -18,7 +18,7 @@ pub(crate) mod config;
 pub(crate) mod entry;
 pub(crate) mod error;
 pub(crate) mod event;
-pub(crate) mod init;
+pub(crate) mod founding;
 pub(crate) mod log_time;
 pub(crate) mod member;
 pub(crate) mod message;
@@ -174,6 +174,10 @@ impl LogIndex {
 impl Incarnation {
     /// Stands for a disk that is not recorded yet, or for a storage without incarnations.
     pub const UNKNOWN: Self = Self(0);
+
+    /// Stands for no disk at all, while a voter that has lost its disk gets a new one. A voter with this incarnation
+    /// counts towards the size of a quorum, but no process can vote as it.
+    pub const VACANT: Self = Self(u64::MAX);
 
     /// Whether this is not [`UNKNOWN`](Self::UNKNOWN).
     #[must_use]

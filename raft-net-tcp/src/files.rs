@@ -5,7 +5,7 @@
 //! *host*, a server with many groups. As an `OpenStorage`, one value per group opens that group's log.
 //!
 //! An open log is checked for damage in the background (`files/scrub.rs`), and a damaged one is repaired
-//! (`files/damaged.rs`).
+//! (`files/damaged.rs`). `files/stand_in.rs` lets a majority found a cluster without the other servers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use tracing::{debug, info, warn};
 
 mod damaged;
 mod scrub;
+pub(crate) mod stand_in;
 
 use damaged::DamagedFiles;
 use scrub::{GroupScrub, Scrubber};
@@ -66,9 +67,15 @@ impl BlockFiles {
 
     /// Returns the directory that the host holds, or opens it if there is no host.
     pub(crate) fn host_directory(&self) -> Result<Arc<HostDirectory>, OpenError> {
-        match &self.host {
-            Some(host) => Ok(Arc::clone(host)),
-            None => HostDirectory::open(&self.dir).map_err(OpenError::Disk),
+        if let Some(host) = &self.host {
+            return Ok(Arc::clone(host));
+        }
+        match HostDirectory::open(&self.dir) {
+            // Another server may hold the directory for a moment, to stand in for this one.
+            Err(DiskError::InUse { .. }) if let Some(_lock) = stand_in::wait_for_stand_in(&self.dir) => {
+                HostDirectory::open(&self.dir).map_err(OpenError::Disk)
+            }
+            opened => opened.map_err(OpenError::Disk),
         }
     }
 
@@ -99,19 +106,10 @@ impl BlockFiles {
     }
 
     /// Logs what the files contain, and anything about them that an operator should know.
-    fn describe(&self, log: &BlockLog<FileDisk>, context: &StorageContext) {
+    fn describe(&self, log: &BlockLog<FileDisk>) {
         let dir = log.disk().dir().display();
         let last = log.last_index();
 
-        // An empty server with initial members would create a cluster. But this one has stored the lineage (the random
-        // id) of an existing cluster, and waits for that one. Without this message, it would seem to hang.
-        let waits_for_known_cluster =
-            last == LogIndex(0) && may_create(context) && log.hard_state().is_ok_and(|state| state.lineage.is_known());
-        if waits_for_known_cluster {
-            info!(
-                "has reached a cluster with data before, and creates no other. If that cluster is gone for good, delete {dir}"
-            );
-        }
         if let bytes @ 1.. = log.removed_tail_bytes() {
             let advice = "this is normal after a crash during a write; otherwise check the disk";
             warn!("removed {bytes} invalid bytes after block {last} from the end of the log: {advice}");
@@ -183,8 +181,12 @@ impl OpenStorage for BlockFiles {
 
         self.scrub = None;
         let log = self.open_log(context).map_err(cause)?;
-        self.describe(&log, context);
+        self.describe(&log);
         Ok(log)
+    }
+
+    fn location(&self) -> Option<String> {
+        Some(std::path::absolute(self.group_dir()).ok()?.display().to_string())
     }
 
     fn close(&mut self, log: &mut Self::Storage) {

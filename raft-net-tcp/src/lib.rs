@@ -106,8 +106,8 @@ pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::{
     Application, BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, Database,
     Error, Group, GroupError, GroupId, Host, HostInbox, HostStatus, HostStorage, HostTransport, Inbox, InitError,
-    InitReport, Leadership, LogTime, MetadataRow, OnDisk, OpenStorage, Queries, Query, Raft, RaftOptions, Raw,
-    Rejection, Replicated, ServerError, StatusWatch, StorageContext, StoredGroups, TestCluster, Watch,
+    Leadership, LogTime, MetadataRow, OnDisk, OpenStorage, Queries, Query, Raft, RaftOptions, Raw, Rejection,
+    Replicated, ServerError, StatusWatch, StorageContext, StoredGroups, TestCluster, Watch,
 };
 pub use raft_typed::codec;
 pub use server::{Tcp, TcpOptions};

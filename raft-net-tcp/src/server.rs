@@ -46,7 +46,6 @@ mod clients;
 mod connection;
 mod dialing;
 mod incoming;
-mod init;
 mod listener;
 mod open_connections;
 mod options;

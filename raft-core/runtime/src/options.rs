@@ -29,17 +29,21 @@ pub struct RaftOptions {
     pub group: GroupId,
     /// The list of servers, with their addresses in the format of the transport.
     ///
-    /// Empty servers create a cluster of these members, and need the same ids for that. Afterwards the list only says
+    /// If all of these servers are empty and list the same ids, they create a cluster. Afterwards the list only says
     /// where to look for a server: it may grow, shrink, and differ between servers. A listed address is used unless
     /// [`add_member`](crate::Raft::add_member) has set another one since that entry last changed (fault M11).
     pub members: Vec<(NodeId, String)>,
     /// The address under which the others reach this server. Default: the one in [`members`](Self::members).
     pub address: Option<String>,
-    /// Join a running cluster instead of creating one: the server waits until it is [added](crate::Raft::add_member).
-    /// Needed at the first start of a new server, and of one that has lost its storage.
+    /// Never create a cluster without [`init`](crate::Raft::init): an empty server waits until it is
+    /// [added](crate::Raft::add_member), or rejoins if it is a member already. A server that lists only itself needs this
+    /// before its cluster can grow.
     pub join: bool,
-    /// A new cluster begins only after all [`members`](Self::members) have responded. With `false`, a majority begins
-    /// after two seconds, even if a stopped member has the data of an existing cluster (fault A7). Default: `true`.
+    /// Whether all [`members`](Self::members) must be running to create a cluster. Default: `true`.
+    ///
+    /// With `false`, a majority of `raft-net-tcp` servers begins after two seconds if their directories have the same
+    /// parent and differ only in the id at the end, such as `data/server-1`. They first check that the absent servers'
+    /// directories have no data (fault A7). Any other servers still wait for all.
     pub waits_for_all_members: bool,
     /// The name of the cluster. Servers with different names refuse each other, so that a wrong address cannot mix two
     /// clusters. Default: `"raft"`.
@@ -74,6 +78,8 @@ pub struct RaftOptions {
     /// The initial members of a group of a host, which replace the ids in `members`. They are empty unless the host
     /// creates the group. `None` without a host.
     pub(crate) group_members: Option<Configuration>,
+    /// Whether a server that has lost its disk is always started to join, as in a host and in a test cluster.
+    pub(crate) joins_after_loss: bool,
     /// Threads, unless a test [uses virtual time](Self::use_virtual_time).
     pub(crate) executor: Executor,
 }
@@ -100,6 +106,7 @@ impl RaftOptions {
             initial_version: None,
             resources: None,
             group_members: None,
+            joins_after_loss: false,
             executor: Executor::Threads,
         }
     }
@@ -144,6 +151,18 @@ impl RaftOptions {
         }
     }
 
+    /// Returns a configuration of these voters with their addresses. Fails if an id is 0 or is listed twice.
+    pub(crate) fn configuration_of(
+        members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>,
+    ) -> Result<Configuration, ServerError> {
+        // These options only serve to check the ids, and to convert the list.
+        let listed = Self::new(1, members);
+        listed.check()?;
+        let with_address =
+            |members: Configuration, (id, address): &(NodeId, String)| members.with_address(*id, address);
+        Ok(listed.members.iter().fold(listed.initial_configuration(), with_address))
+    }
+
     /// The members for a new storage; none if the server joins.
     pub(crate) fn initial_configuration(&self) -> Configuration {
         match &self.group_members {
@@ -167,6 +186,12 @@ impl RaftOptions {
         self.election_timeout.saturating_mul(30)
     }
 
+    /// How long `init` waits for the reports of the other servers: 2.9 s by default. That is below the default deadline
+    /// of a remote client, which thus receives the id of a silent server.
+    pub(crate) const fn report_timeout(&self) -> Duration {
+        CONNECTING_MAX.saturating_add(self.election_timeout.saturating_mul(4))
+    }
+
     /// The length of one tick: 20 ms by default.
     pub(crate) fn tick(&self) -> Duration {
         self.election_timeout / ELECTION_TICKS
@@ -186,6 +211,8 @@ impl RaftOptions {
         config.seed = self.executor.random();
         config.boot_id = Some(self.executor.random());
         config.is_initial_member = !self.join;
+        // A server that isn't listed can't create a cluster either.
+        config.joins_after_loss = self.joins_after_loss || self.listed_address(self.id).is_none();
         config.discovery_ticks = self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS);
         config.waits_for_all_members = self.waits_for_all_members;
         config.lease = self.lease_drift.map(lease);
@@ -241,8 +268,8 @@ const VIRTUAL_TAIL_ENTRIES: u64 = 16;
 pub(crate) const PREFERRED_AFTER: Duration = Duration::from_secs(5);
 
 /// The time that is allowed for connecting to a server, before it counts as stopped. An empty server waits this long
-/// for the other initial members, one of which may have the data of an existing cluster (fault M12), and a leader for
-/// a new member. With the default election timeout on top, that is two seconds.
+/// before it reports an initial member as absent, and a leader waits as long for a new member.
+/// With the default election timeout on top, that is two seconds.
 const CONNECTING_MAX: Duration = Duration::from_millis(1700);
 
 #[cfg(test)]

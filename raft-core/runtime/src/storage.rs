@@ -35,6 +35,12 @@ pub trait OpenStorage: Send + 'static {
     /// Any other error stops it.
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause>;
 
+    /// Returns where the open storage keeps its data, such as an absolute path. The server logs it when it creates a new
+    /// cluster. Default: `None`.
+    fn location(&self) -> Option<String> {
+        None
+    }
+
     /// Closes the storage at the end of a run. May block. Default: drops it.
     fn close(&mut self, storage: &mut Self::Storage) {
         let _ = storage;
@@ -71,8 +77,8 @@ pub trait OpenStorage: Send + 'static {
         None
     }
 
-    /// Stores that membership durably, or deletes it at the end of the rejoin. Default: does nothing, so a voter that
-    /// restarts during its rejoin may stay a learner.
+    /// Stores that membership durably, or deletes it at the end of the rejoin. Default: does nothing, so a server that
+    /// restarts during its rejoin begins it again.
     fn store_former_membership(&mut self, former: Option<FormerMembership>) -> Result<(), Cause> {
         let _ = former;
         Ok(())

@@ -18,8 +18,8 @@
 use alloc::collections::BTreeMap;
 
 use crate::host::stop_probe::answer_probe;
+use crate::types::message::Message;
 use crate::types::message::recovery::Content;
-use crate::types::message::{Body, Message};
 use crate::types::{GroupId, Term};
 
 /// All groups that a host has or had. `G` is the caller's state of an open group.
@@ -223,11 +223,9 @@ impl<G> Groups<G> {
 /// creating the group. Only a [greeting](crate::internals::Greeting) gets one.
 #[must_use]
 pub fn cannot_greet(message: &Message) -> Option<Message> {
-    match &message.body {
-        Body::Greeting(greeting) if !greeting.is_response => {
-            // The host has neither a term nor the id of a running recovery, so both are 0.
-            Some(Message::new(message.to, message.from, Term(0), Content::GroupClosed.into_body(0)))
-        }
-        _ => None,
+    if !message.body.asks_for_greeting() {
+        return None;
     }
+    // The host has neither a term nor the id of a running recovery, so both are 0.
+    Some(Message::new(message.to, message.from, Term(0), Content::GroupClosed.into_body(0)))
 }

@@ -82,7 +82,10 @@ impl<S: Storage> Node<S> {
 
     pub(crate) fn hard_state(&self) -> HardState {
         let Self { current_term, voted_for, lineage, has_joined, .. } = *self;
-        HardState { current_term, voted_for, lineage, has_joined }
+        match self.founding.promise {
+            Some(promise) => HardState::promising(promise, has_joined),
+            None => HardState { current_term, voted_for, lineage, has_joined },
+        }
     }
 
     /// Sends a heartbeat to all followers.

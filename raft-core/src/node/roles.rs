@@ -6,7 +6,6 @@
 //! role.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
 use rand::RngExt;
@@ -80,7 +79,7 @@ impl<S: Storage> Node<S> {
         self.vote_for(self.config.id);
         // The own vote counts only when this write is durable.
         let own_vote = self.persist_hard_state();
-        self.role = Role::Candidate { votes: Votes::default(), own_vote, disks: BTreeMap::new() };
+        self.role = Role::Candidate { votes: Votes::default(), own_vote };
     }
 
     /// Leaders 1 (Figure 2): becomes the leader and appends a no-op, which is then sent to each follower. Entries of
@@ -88,19 +87,8 @@ impl<S: Storage> Node<S> {
     pub(super) fn become_leader(&mut self) -> Result<(), Fault> {
         let id = self.config.id;
         let last = self.log.last().index;
-        let current = self.configurations.current();
-        let others = current.members().into_iter().filter(|member| *member != id);
-        let mut leader = Leader::new(others, last, self.now);
-        // If the disk of this server is new, the leader records it in the configuration (`incarnation.rs`).
-        leader.has_unrecorded_incarnation = self.identity.incarnation.is_known() && !current.incarnation(id).is_known();
-
-        // In a new cluster, a configuration may take the place of the no-op (`lineage.rs`). It is built from the
-        // candidate's votes, so before the role changes.
-        let overdue = self.overdue_configuration();
-        self.role = Role::Leader(Box::new(leader));
-        if let Some(configuration) = overdue {
-            return self.append_configuration(configuration);
-        }
+        let others = self.configurations.current().members().into_iter().filter(|member| *member != id);
+        self.role = Role::Leader(Box::new(Leader::new(others, last, self.now)));
         let noop = Entry { index: last.next(), term: self.current_term, payload: Payload::Noop };
         self.append_as_leader(Arc::new([noop]))
     }

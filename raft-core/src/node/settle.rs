@@ -28,6 +28,9 @@ impl<S: Storage> Node<S> {
         self.log.limit_committed(self.config.committed_cache_bytes());
         self.disk.write_completed();
 
+        // A promise counts once it is durable. It may be the last one, so that an election can follow.
+        self.advance_founding(None);
+        self.resume_campaign()?;
         // The candidate's vote for itself counts once it is durable. It may win the election.
         self.count_own_vote()?;
         // The leader's own copy of the entries may complete a quorum.
@@ -99,9 +102,6 @@ impl<S: Storage> Node<S> {
     fn advance_commit_index(&mut self) {
         let is_first_of_term = !self.has_committed_in_term();
         let committed = self.update_commit_index();
-        if committed {
-            self.commit_lineage();
-        }
         // Reads have waited for the first commit of this term: until then, the commit index may be too low (§8).
         if committed && is_first_of_term {
             self.start_read_round();

@@ -9,6 +9,7 @@ pub(crate) mod disk_identity;
 pub(crate) mod disk_latency;
 pub(crate) mod fastest_quorum;
 pub(crate) mod forwarded_reads;
+pub(crate) mod founding;
 pub(crate) mod known_peers;
 pub(crate) mod log;
 pub(crate) mod progress;

@@ -22,7 +22,7 @@ use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
 use crate::types::readiness::Readiness;
 use crate::types::version::PendingUpgrade;
-use crate::types::{Digest, Incarnation, LineageId, LogIndex, NodeId, Term, mix};
+use crate::types::{Digest, Incarnation, LineageId, LogIndex, NodeId, Term};
 
 /// Status of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -283,7 +283,7 @@ impl<S: Storage> Node<S> {
         matches!(&self.role, Role::Leader(leader) if self.log.commit_index() >= leader.first_index)
     }
 
-    /// Whether this server needs a lineage before it appends commands (`lineage.rs`).
+    /// Whether this server needs a lineage before it takes part in the protocol (`lineage.rs`).
     pub(crate) const fn awaits_lineage(&self) -> bool {
         !self.lineage.is_known() && self.identity.incarnation.is_known()
     }
@@ -300,13 +300,6 @@ impl<S: Storage> Node<S> {
         !self.is_empty() && current.is_quorum(|id| id == self.config.id) && self.identity.is_recorded_in(current)
     }
 
-    /// Whether this server is empty, and still asks the other initial members for their lineages (`greeting.rs`).
-    pub(crate) fn is_discovering(&self) -> bool {
-        // With a lineage, this server creates no cluster, and the existing one may need its vote.
-        let needs_all = self.config.waits_for_all_members && !self.lineage.is_known();
-        self.is_empty() && !self.peers.undiscovered().is_empty() && (needs_all || self.now < self.peers.discovery_end())
-    }
-
     /// The lineage of the log.
     #[must_use]
     pub const fn lineage(&self) -> LineageId {
@@ -316,17 +309,8 @@ impl<S: Storage> Node<S> {
     /// The value of [`Message::settings`](crate::Message::settings) that this server sends and accepts.
     #[must_use]
     #[doc(hidden)]
-    pub fn settings_digest(&self) -> u64 {
-        if !self.awaits_lineage() {
-            return self.settings.digest();
-        }
-        // Servers that create a cluster must also agree on its members (`greeting.rs`).
-        self.initial_members().iter().fold(self.settings.digest(), |digest, id| mix(digest, id.0.into()))
-    }
-
-    /// The servers with which this one would create a cluster. The members do not change before there is a lineage.
-    pub(crate) fn initial_members(&self) -> &[NodeId] {
-        if self.is_empty() || self.awaits_lineage() { self.configurations.current().voters() } else { &[] }
+    pub const fn settings_digest(&self) -> u64 {
+        self.settings.digest()
     }
 
     /// Whether the cluster expects another disk under this server's id (`incarnation.rs`).

@@ -82,8 +82,13 @@ impl<S> Node<S> {
         self.configurations.at(self.log.last_applied()).unwrap_or(self.configurations.current())
     }
 
-    /// The initial members that have not responded to a greeting.
-    pub(crate) fn undiscovered_peers(&self) -> &[NodeId] {
-        self.peers.undiscovered()
+    /// The address of a server with which this one is founding a cluster, if the founders' list has one.
+    pub(crate) fn founder_address(&self, id: NodeId) -> Option<&str> {
+        self.founding.address(id)
+    }
+
+    /// Whether this peer has sent a greeting since this server's start.
+    pub(crate) fn has_greeted(&self, peer: NodeId) -> bool {
+        self.peers.has_greeted(peer)
     }
 }

@@ -144,6 +144,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match &notice {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
             Notice::MembershipChanged(members) => self.on_membership_changed(members),
+            Notice::ClusterFounded => self.on_founded(),
             Notice::Halted(_) => {
                 self.end_snapshot(true);
                 self.transport.discard_data();

@@ -56,6 +56,7 @@ mod leader;
 mod origin;
 mod own;
 mod preferred;
+mod protocol_28;
 mod rejoin;
 mod removal;
 mod skips;
@@ -247,7 +248,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let node = &self.node;
         let may_be_member = node.leader().is_none_or(|leader| leader == from) || node.configuration().is_member(from);
         // Any server may exchange greetings, and get data for a repair.
-        let is_open_to_all = matches!(message.body, Body::Greeting(_) | Body::Recovery(_));
+        let is_open_to_all = message.body.is_greeting() || matches!(message.body, Body::Recovery(_));
         // The node refuses a server of another lineage by itself (`greeting.rs`).
         let is_other_lineage = node.lineage().is_known() && message.lineage != node.lineage();
         if may_be_member || is_open_to_all || is_other_lineage { Some(message) } else { None }
@@ -307,7 +308,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.refer_to_leader(from);
             }
             Content::Request(attempt) => {
-                let response = Content::Response(self.respond(from, is_other_disk, attempt));
+                let response = self.respond(from, is_other_disk, attempt);
+                let response = Content::Response(self.in_protocol_of(from, response));
                 self.send_cluster_message(from, self.contact(self.node.id()), response);
             }
             Content::ReplaceDisk(old) => {

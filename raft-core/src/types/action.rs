@@ -130,11 +130,30 @@ pub struct HardState {
     /// The candidate that received the vote in that term.
     pub voted_for: Option<NodeId>,
     /// The [lineage](LineageId) of the log. It is stored so that a restarted server still refuses the servers of
-    /// another one.
+    /// another one. Every lineage begins in term 1, so in term 0 this is only a [promise](Self::promise).
     pub lineage: LineageId,
     /// Whether this storage was created to join a cluster: see
     /// [`Config::is_initial_member`](crate::Config::is_initial_member).
     pub has_joined: bool,
+}
+
+impl HardState {
+    /// Returns the hard state with which a disk promises the first configuration of this lineage.
+    pub(crate) const fn promising(lineage: LineageId, has_joined: bool) -> Self {
+        Self { current_term: Term(0), voted_for: None, lineage, has_joined }
+    }
+
+    /// Returns the lineage whose first configuration this disk has promised. It may not exist yet.
+    #[must_use]
+    pub fn promise(&self) -> Option<LineageId> {
+        if self.current_term == Term(0) && self.lineage.is_known() { Some(self.lineage) } else { None }
+    }
+
+    /// Returns the lineage to which this disk belongs. It's unknown while the disk has only [promised](Self::promise) one.
+    #[must_use]
+    pub fn adopted_lineage(&self) -> LineageId {
+        if self.promise().is_some() { LineageId::UNKNOWN } else { self.lineage }
+    }
 }
 
 /// How the leadership was confirmed for a read.

@@ -72,14 +72,18 @@ pub struct Config {
     /// outdated (fault R2). Without it a follower refuses reads. A [`Replica`](crate::Replica) always needs it, to
     /// distinguish its writes from those of an earlier run.
     pub boot_id: Option<u64>,
-    /// Whether this server, with its present disk, may be an initial member of the cluster. Set it to `false` for a
-    /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not
-    /// vote before a configuration names its disk, because it may have voted with an earlier disk (fault M10).
+    /// Whether this server founds a cluster with the initial members in its storage, once all of them report that they
+    /// are empty. Set it to `false` for a server that joins a running cluster, and for the only initial member of a
+    /// cluster that grows: that server would otherwise found a second cluster after losing its disk (fault M12).
     ///
     /// A node records `false` in its empty storage, so later starts may use either value. A storage without initial
     /// members counts as `false`. A [`Replica`](crate::Replica) does not start with `true` and other initial members
     /// that lack this server.
     pub is_initial_member: bool,
+    /// Whether a server that has lost its disk is always started to join, whatever these settings are now. Its cluster
+    /// may then grow although it lists only itself. Default: `false`.
+    #[doc(hidden)]
+    pub joins_after_loss: bool,
     /// The membership to which this server returns with a new disk: the argument of its
     /// [reset](crate::storage::DamagedStorage::reset), or the last
     /// [`former_membership`](crate::Replica::former_membership) of the previous run. Such a server is not an initial
@@ -99,14 +103,15 @@ pub struct Config {
     /// and between starts. A listed address is used unless a membership change has set another one since that entry of
     /// the list last changed. See [`Replica::peers`](crate::Replica::peers).
     pub addresses: BTreeMap<NodeId, String>,
-    /// How long a server with an empty log waits for the other initial members. It takes part in elections only when
-    /// all have responded, or after this number of ticks. If one of them has data, it creates no second cluster
-    /// (fault M12). A candidate that has recorded this server's disk can have its vote earlier.
+    /// How long a peer may take to connect and respond, before it counts as stopped. Default: 100.
     ///
-    /// A leader waits as long for the versions of a new member, before it takes that server for stopped. Default: 100.
+    /// After this time, an empty server reports the initial members that it's waiting for, and a leader stops waiting
+    /// for the versions of a new member. After a start, a server waits for the greetings of the other voters before it
+    /// votes, for this time or an election timeout, whichever is shorter.
     pub discovery_ticks: u32,
-    /// Whether a new cluster begins only after all initial members have responded, however long that takes. A silent
-    /// one may have the data of an existing cluster (fault A7). Default: `false`.
+    /// Whether all initial members must be running to found a cluster. With `false`, the caller may *stand in* for those
+    /// that haven't responded after [`discovery_ticks`](Self::discovery_ticks), if it can lock their disks, as
+    /// `raft-net-tcp` does. A node alone always waits, because a silent member may have data (fault A7). Default: `false`.
     pub waits_for_all_members: bool,
     /// Settings of the application that must be equal on all servers. The library adds its own. Servers that differ in
     /// one of them refuse each other.
@@ -180,6 +185,7 @@ impl Config {
             seed: u64::from(id.0),
             boot_id: None,
             is_initial_member: true,
+            joins_after_loss: false,
             rejoin: None,
             was_deleted: false,
             panic: None,
@@ -237,6 +243,11 @@ impl Config {
     /// that one server may have accepted, so only a state machine that lags reads its entries from the storage.
     pub(crate) const fn committed_cache_bytes(&self) -> usize {
         self.cache_bytes.saturating_add(self.max_uncommitted_bytes / 4)
+    }
+
+    /// Whether this server would found a cluster of its own if it lost its disk, because it lists no other server.
+    pub(crate) fn would_found_alone(&self) -> bool {
+        self.is_initial_member && !self.joins_after_loss && self.addresses.keys().eq([&self.id])
     }
 
     /// Whether this run follows a reset, in which the server has discarded its damaged storage.

@@ -445,6 +445,16 @@ pub enum Fault {
         /// The call, and the message of the panic.
         what: String,
     },
+    /// This server has founded a cluster alone, but another cluster has a member with its id (fault M12).
+    #[error(
+        "this server has founded a cluster of its own, but server {peer} belongs to a cluster in which it had another disk. \
+         This server stops, and keeps its files: save any writes that only they have, and then start it with an empty \
+         directory and the option join (--join)"
+    )]
+    OtherCluster {
+        /// A member of the other cluster.
+        peer: NodeId,
+    },
 }
 
 /// The bytes are not a command of this state machine.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::action::Action;
 use crate::types::error::{Fault, Refusal, StorageError};
-use crate::types::init::EmptyServer;
+use crate::types::founding::Proposal;
 use crate::types::message::{ForwardResponse, Message, SnapshotChunk, StateReport};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
@@ -37,13 +37,14 @@ pub enum Event {
     /// Start a linearizable read. This or a later step returns [`ReadReady`](crate::Action::ReadReady) or
     /// [`ReadFailed`](crate::Action::ReadFailed).
     Read(ReadId),
-    /// Start an election now. A leader ignores it.
+    /// Start an election now. A leader ignores it. If the cluster is still being founded, or this server has just started
+    /// and waits for the greetings of the other voters, the election follows as soon as that is over.
     Campaign,
     /// Change the members. The same step returns [`MembershipAppended`](crate::status::Notice::MembershipAppended) or
     /// [`MembershipRefused`](crate::status::Notice::MembershipRefused).
     ChangeMembership(MembershipChange),
-    /// Record another disk for this learner, which has lost its own (fault M10). Only a leader handles it, and only
-    /// while no membership change or leadership transfer is in progress.
+    /// Take the next step towards recording another disk for this member, which has lost its own (fault M10). Only a
+    /// leader handles it, and only while no membership change or leadership transfer is in progress.
     #[doc(hidden)]
     ReplaceDisk(NodeId, Incarnation),
     /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::status::Notice::TransferRefused)
@@ -87,9 +88,9 @@ pub enum Event {
     /// This server's unfinished snapshot cannot be read back or restored, for this reason (fault S11). The same step
     /// returns [`SnapshotDiscarded`](crate::status::Notice::SnapshotDiscarded).
     SnapshotUnreadable(String),
-    /// The transport has reached a member that may have data but cannot respond, for example because of its version. An
-    /// empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks), so that it does not create a
-    /// second cluster (fault M12).
+    /// The transport has reached a member that may have data but cannot respond, for example because of its version. For
+    /// another [`discovery_ticks`](crate::Config::discovery_ticks), it doesn't count as absent, so nobody
+    /// [stands in](crate::Config::waits_for_all_members) for it (fault M12).
     PeerCannotGreet,
     /// Replaces these limits of the [`Config`](crate::Config).
     #[allow(missing_docs, reason = "`Config` describes the fields")]
@@ -121,10 +122,13 @@ pub enum Event {
     /// This neither restores a state nor skips an entry. [`Action::Apply`] still covers all entries after the snapshot:
     /// see [`Node::new`](crate::Node::new).
     AppliedBeforeRestart(LogIndex, Term),
-    /// Create a cluster of this server and the others with these [reports](crate::Node::report_empty). It has no effect
-    /// where [`Replica::init`](crate::Replica::init) returns an error.
+    /// One call of [`Replica::init`](crate::Replica::init), with its members.
     #[doc(hidden)]
-    Init(Vec<EmptyServer>),
+    Init(Option<Box<Configuration>>),
+    /// The caller has made promises for the absent servers of a [stalled founding](crate::Node::stalled_founding), and
+    /// has counted them in this proposal.
+    #[doc(hidden)]
+    StandIn(Box<Proposal>),
     /// Confirm the waiting reads with a further heartbeat round or request, before those in flight have ended. A
     /// [`Replica`](crate::Replica) has the clock that decides when.
     PipelineReads,

@@ -59,10 +59,9 @@ impl Configuration {
         self
     }
 
-    /// Returns the id of a lineage (a cluster's history) that begins with this configuration; `None` if it records no
-    /// disk. The id is a hash of the incarnations, so it is random, and yet every leader computes the same one
-    /// (`lineage.rs`).
-    pub(crate) fn lineage(&self) -> Option<LineageId> {
+    /// Returns a hash of the recorded disks, or `None` if there are none. Incarnations are random, so it can serve as
+    /// the id of a lineage (a cluster's history) that begins with this configuration.
+    pub(crate) fn hash_of_disks(&self) -> Option<LineageId> {
         let mut disks = self.details.iter().map(|(_, member)| member.incarnation).filter(|disk| disk.is_known());
         let mut hash = mix(0, disks.next()?.0);
         for disk in disks {

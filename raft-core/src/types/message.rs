@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::types::entry::apply_state::ApplyState;
+use crate::types::founding::{EmptyServer, InitRefusal, Proposal};
 use crate::types::message::recovery::RecoveryMessage;
 use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
@@ -145,9 +146,10 @@ pub enum Body {
     /// A follower reports the digest of its state (`state_digest.rs`).
     #[doc(hidden)]
     StateDigest(Box<StateReport>),
-    /// Compares the lineages and settings of two servers (`greeting.rs`).
+    /// A greeting in the shape and under the name that release 0.4.0 decodes (`protocol_28.rs`).
     #[doc(hidden)]
-    Greeting(Box<Greeting>),
+    #[serde(rename = "Greeting")]
+    Greeting28(Box<Greeting28>),
     /// From or to a server that repairs or resets its storage (`recovery.rs`).
     #[doc(hidden)]
     Recovery(Box<RecoveryMessage>),
@@ -164,12 +166,34 @@ pub enum Body {
     /// (`slow_link.rs`).
     #[doc(hidden)]
     Receiving,
+    /// Compares the lineages and settings of two servers (`greeting.rs`).
+    #[doc(hidden)]
+    #[serde(rename = "Greeting29")]
+    Greeting(Box<Greeting>),
 }
 
 impl Body {
     /// Whether only a leader sends this message.
     pub(crate) const fn is_from_leader(&self) -> bool {
         matches!(self, Self::AppendEntries(_) | Self::Heartbeat(_) | Self::InstallSnapshot(_) | Self::TimeoutNow)
+    }
+
+    /// Whether this is a greeting, in either protocol.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn is_greeting(&self) -> bool {
+        matches!(self, Self::Greeting(_) | Self::Greeting28(_))
+    }
+
+    /// Whether this is a greeting that awaits a response.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn asks_for_greeting(&self) -> bool {
+        match self {
+            Self::Greeting(greeting) => !greeting.is_response,
+            Self::Greeting28(greeting) => !greeting.is_response,
+            _ => false,
+        }
     }
 }
 
@@ -180,11 +204,27 @@ pub struct Greeting {
     pub is_response: bool,
     /// Whether the sender has neither an entry nor a snapshot.
     pub is_empty: bool,
-    /// The servers with which the sender would create a cluster. Empty if it joins one, or has the data of one.
-    pub initial_members: Vec<NodeId>,
     /// The receiver's incarnation in the sender's configuration; `None` if the receiver is not a member there.
     pub receiver: Option<Incarnation>,
     /// The sender's settings.
+    pub settings: SharedSettings,
+    /// The term and the index of the last entry that the sender knows to be committed (`old_copy.rs`).
+    pub committed: (Term, LogIndex),
+    /// The sender's report for the founding of a cluster, or the reason why it can't be a founder (`founding.rs`).
+    pub report: Result<EmptyServer, InitRefusal>,
+    /// The first configuration that the sender's disk is named in, while its disks are promising it.
+    pub proposal: Option<Proposal>,
+}
+
+/// A [`Greeting`] of protocol 28. The fields with the same names have the same meaning.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "`Greeting` describes the fields")]
+pub struct Greeting28 {
+    pub is_response: bool,
+    pub is_empty: bool,
+    /// The servers with which the sender would found a cluster by itself.
+    pub initial_members: Vec<NodeId>,
+    pub receiver: Option<Incarnation>,
     pub settings: SharedSettings,
 }
 

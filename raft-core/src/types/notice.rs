@@ -15,6 +15,7 @@ use core::fmt;
 use crate::types::action::RoleName;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
 use crate::types::error::{Fault, Mismatch, PeerFault, Refusal, RejoinDelay};
+use crate::types::founding::InitRefusal;
 use crate::types::quorum::Configuration;
 use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId, Term};
@@ -211,6 +212,17 @@ pub enum Notice {
         /// The failure.
         reason: String,
     },
+    /// This server has written the first entry of a new cluster.
+    ClusterFounded,
+    /// No cluster can be founded, for another reason than a [member that doesn't respond](Self::MemberAwaited).
+    FoundingBlocked(InitRefusal),
+    /// This server has no leader, and doesn't campaign because its log lacks a committed entry (fault D10).
+    CommittedEntryAwaited {
+        /// The peer that has reported the entry.
+        peer: NodeId,
+        /// The entry.
+        index: LogIndex,
+    },
 }
 
 /// Why a leader has become a follower.
@@ -229,8 +241,6 @@ pub enum StepDownReason {
     },
     /// It is no longer a voter, and no voter has taken over in time (§6).
     NoVoter,
-    /// It was creating a cluster, but the others have created one without it.
-    OtherLineage,
 }
 
 /// The level at which to log a [`Notice`].
@@ -262,6 +272,8 @@ impl Notice {
             | Self::Skipped(_)
             | Self::DryRunFailed { .. }
             | Self::MemberAwaited { .. }
+            | Self::FoundingBlocked(_)
+            | Self::CommittedEntryAwaited { .. }
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
             | Self::MachineStalled { .. }
@@ -327,8 +339,15 @@ impl fmt::Display for Notice {
             Self::PeerRefused { peer, mismatch } => write!(f, "server {peer} is refused: {mismatch}"),
             Self::MemberAwaited { peer } => write!(
                 f,
-                "waiting for server {peer}: a new cluster needs all its initial members. If the cluster exists, start this \
-                 server with `join`, and add it"
+                "waiting for server {peer}: start it. A new cluster needs all its initial members, because any may have data. \
+                 If the cluster exists and this server is new, start this server with `join`, and add it"
+            ),
+            Self::ClusterFounded => f.write_str("created a new cluster"),
+            Self::FoundingBlocked(obstacle) => write!(f, "no cluster can be created: {obstacle}"),
+            Self::CommittedEntryAwaited { peer, index } => write!(
+                f,
+                "waiting for a leader that has entry {index}: server {peer} has reported it as committed, and this server \
+                 lacks it. Start server {peer}, or another server that has the entry"
             ),
             Self::PeerRepairing { peer } => {
                 write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
@@ -384,7 +403,6 @@ impl fmt::Display for StepDownReason {
             Self::DiskStalled => f.write_str("the disk has completed no write within the election timeout"),
             Self::HigherTerm { peer } => write!(f, "server {peer} has a higher term"),
             Self::NoVoter => f.write_str("this server is no longer a voter"),
-            Self::OtherLineage => f.write_str("another server has created the cluster"),
         }
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | setting | if it differed |
 //! |---|---|
-//! | initial members, until the cluster exists | two majorities could each create a cluster |
+//! | initial members, until the cluster exists | no cluster could be founded |
 //! | leader leases | a voter could elect another leader during a leader lease |
 //! | incarnations | a log could have commands before it has a lineage (`lineage.rs`) |
 //! | hash chain | a server would refuse the snapshots of the others |

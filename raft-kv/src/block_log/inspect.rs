@@ -20,7 +20,7 @@ use raft_core::{Digest, Entry, LogIndex, Term};
 
 use super::OpenError;
 use super::block_reader::BlockReader;
-use super::frame::{BlockRef, SegmentHeader};
+use super::frame::{BlockRef, Checkpoint, SegmentHeader};
 use super::seal::Seal;
 use super::segments::reader::SegmentReader;
 use super::segments::{ARCHIVE, Segment, find_segment, segment_numbers, snapshot_name};
@@ -138,12 +138,30 @@ impl Inspection {
     /// Reads only the content of block 0, without a lock, so its server may run. `None` if there is no readable log.
     #[must_use]
     pub fn genesis_of(dir: &Path) -> Option<Genesis> {
+        Some(Self::checkpoint_of(dir)?.genesis)
+    }
+
+    /// Like [`genesis_of`](Self::genesis_of), for the id of the disk.
+    #[must_use]
+    pub fn incarnation_of(dir: &Path) -> Option<Incarnation> {
+        Some(Self::checkpoint_of(dir)?.incarnation)
+    }
+
+    /// Whether the seal shows that the log has blocks. This reads nothing else and takes no lock, so it may miss blocks
+    /// that were written just before a crash.
+    #[must_use]
+    pub fn has_sealed_blocks(dir: &Path) -> bool {
+        let seal = ReadOnlyDisk::unlocked(dir).ok().and_then(|disk| Seal::read(&disk).ok()?);
+        seal.is_some_and(|seal| seal.end.last.height > LogIndex(0))
+    }
+
+    fn checkpoint_of(dir: &Path) -> Option<Checkpoint> {
         let disk = ReadOnlyDisk::unlocked(dir).ok()?;
-        // Every checkpoint has the genesis, so any readable segment will do.
+        // Every checkpoint has the genesis and the incarnation, so any readable segment will do.
         segment_numbers(&disk.files()).into_iter().find_map(|number| {
             let mut reader = SegmentReader::open(&disk, number).ok()?;
             let SegmentHeader::Known { start, .. } = reader.header().ok()? else { return None };
-            reader.checkpoint(start).ok()?.map(|(checkpoint, _)| checkpoint.genesis)
+            reader.checkpoint(start).ok()?.map(|(checkpoint, _)| checkpoint)
         })
     }
 

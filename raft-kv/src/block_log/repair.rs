@@ -185,7 +185,7 @@ pub fn intact_blocks(dir: &Path) -> Result<Inspection, OpenError> {
 #[must_use]
 pub fn lineage(dir: &Path) -> LineageId {
     let Ok(Inspection { salvage, .. }) = Inspection::locked(dir) else { return LineageId::UNKNOWN };
-    salvage.hard_state.or(salvage.seal.map(|seal| seal.end.hard_state)).unwrap_or_default().lineage
+    salvage.hard_state.or(salvage.seal.map(|seal| seal.end.hard_state)).unwrap_or_default().adopted_lineage()
 }
 
 /// The incarnation of a stopped server, as far as its files still show it (fault M10).

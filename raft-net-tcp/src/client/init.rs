@@ -1,9 +1,8 @@
-//! Asks the servers to create their cluster. They make all checks themselves (`server/init.rs`).
+//! Asks the servers to create their cluster. They make all checks themselves (`handle/init.rs` in `raft-runtime`).
 
 use std::time::Instant;
 
-use raft_core::internals::EmptyServer;
-use raft_core::{LogIndex, NodeId};
+use raft_core::LogIndex;
 
 use super::{Client, ClientError};
 use crate::wire::handshake::HandshakeRefusal;
@@ -42,21 +41,13 @@ impl Client {
         }
     }
 
-    /// Returns the report that another server needs from this one to create a cluster.
-    pub(crate) async fn report_empty(&mut self, server: NodeId) -> Result<EmptyServer, ClientError> {
-        match self.ask_server(server, RequestBody::ReportEmpty).await? {
-            ResponseBody::Empty(report) => Ok(*report),
-            _ => Err(ClientError::UnexpectedReply),
-        }
-    }
-
     /// Sends the request to the first server that responds. Returns `false` instead if the cluster exists.
     async fn begin_init(&mut self) -> Result<bool, ClientError> {
         let statuses = self.statuses().await;
         match statuses.iter().flat_map(|(_, status)| status).map(|status| status.persisted_index.0).max() {
             None | Some(0) => {}
-            // An earlier request has written its two entries, but no leader has followed yet.
-            Some(1 | 2) if statuses.iter().flat_map(|(_, status)| status).all(|status| status.leader.is_none()) => {
+            // An earlier request has written the first entry, but no leader has followed yet.
+            Some(1) if statuses.iter().flat_map(|(_, status)| status).all(|status| status.leader.is_none()) => {
                 return Ok(true);
             }
             Some(_) => return Ok(false),

@@ -22,7 +22,7 @@ use futures_util::future::LocalBoxFuture;
 use raft_core::error::{Refusal, StorageError};
 use raft_core::{LogIndex, NodeId};
 use raft_runtime::internals::ServerView;
-use raft_runtime::{Error, Inbox, Rejection};
+use raft_runtime::{Error, Inbox, InitError, Rejection};
 
 use super::anonymous::client_ip;
 use super::service::{ClientService, PlainService, ServiceError};
@@ -32,6 +32,7 @@ use crate::link::Link;
 use crate::tls::DateError;
 use crate::wire::handshake::{ClientIdentity, HandshakeError, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
+use crate::wire::protocol_28;
 
 /// The response to a request that has been started.
 pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
@@ -142,11 +143,8 @@ impl GroupEndpoint {
                 server.start_snapshot();
                 ResponseBody::Done
             }),
-            RequestBody::Init => pending(number, self.clone().init()),
-            RequestBody::ReportEmpty => self.inspect(number, |server| match server.report_empty() {
-                Ok(report) => ResponseBody::Empty(report.into()),
-                Err(error) => ResponseBody::Denied(error.to_string()),
-            }),
+            RequestBody::Init => pending(number, init(self.inbox.clone())),
+            RequestBody::ReportEmpty => immediate(number, protocol_28::refuse_report()),
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
             RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
                 Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),
@@ -319,6 +317,15 @@ async fn answer_query(inbox: Inbox, query: Vec<u8>) -> Result<ResponseBody, Erro
 async fn report_status(tcp: Arc<TcpState>, inbox: Inbox) -> Result<ResponseBody, Error> {
     let status = tcp.status(&inbox).await?;
     Ok(ResponseBody::Status(status.into()))
+}
+
+/// Proposes a new cluster, if all listed servers respond and are empty. The client waits for the rest.
+async fn init(inbox: Inbox) -> Result<ResponseBody, Error> {
+    match inbox.begin_init(None).await {
+        Ok(()) => Ok(ResponseBody::Done),
+        Err(InitError::Request(error)) => Err(error),
+        Err(error) => Ok(ResponseBody::Denied(error.to_string())),
+    }
 }
 
 /// Begins a check of this server's files, without waiting for its result.

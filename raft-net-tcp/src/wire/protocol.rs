@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{Obstacle, Refusal};
-use raft_core::internals::EmptyServer;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::MemberStatus;
 use raft_core::storage::SnapshotChunk;
@@ -80,7 +79,7 @@ pub enum RequestBody<'a> {
     Scrub,
     /// Create a cluster of the servers in this server's list: [`ResponseBody::Done`] once that has begun.
     Init,
-    /// Confirm to a server that executes [`Init`](Self::Init) that this one is empty: [`ResponseBody::Empty`].
+    /// Only a server of release 0.4.0 sends this, when it executes [`Init`](Self::Init). It's always denied.
     ReportEmpty,
 }
 
@@ -177,9 +176,8 @@ pub enum ResponseBody {
     /// A new server does not get its vote, or an activation is not complete.
     #[serde(serialize_with = "rare")]
     Blocked(Box<Obstacle>),
-    /// The server has no data, and waits to join a cluster.
-    #[serde(serialize_with = "rare")]
-    Empty(Box<EmptyServer>),
+    /// Never sent, like [`Reserved4`](Self::Reserved4).
+    Reserved17,
     /// Never sent, like [`Reserved4`](Self::Reserved4).
     Reserved18,
     /// The current status.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::error::{Fault, Mismatch, Refusal};
+use raft_core::error::{Fault, Mismatch, Obstacle, Refusal, StorageError};
 use raft_core::message::MessageKind;
 use raft_core::status::{MemberStatus, PendingUpgrade, Readiness, RoleName, SnapshotProgress};
 use raft_core::storage::{Incarnation, LineageId};
@@ -35,6 +35,7 @@ pub(crate) fn is_required(hello: &Hello, error: &HandshakeError) -> bool {
 ///
 /// Returns the value to send instead of `response` if protocol 28 has another layout for it.
 pub(crate) fn translate_response(response: &mut Response) -> Option<impl Serialize + use<>> {
+    replace_new_errors(&mut response.body);
     let (variant, old) = match &response.body {
         ResponseBody::Status(status) => (STATUS, OldBody::Status(StatusParts::of(status))),
         ResponseBody::ChangeTimedOut(status) => {
@@ -43,6 +44,30 @@ pub(crate) fn translate_response(response: &mut Response) -> Option<impl Seriali
         _ => return None,
     };
     Some(Box::new((response.number, variant, old)))
+}
+
+/// Replaces the refusals and faults that release 0.4.0 doesn't have by variants that carry their text.
+fn replace_new_errors(body: &mut ResponseBody) {
+    let fault = match body {
+        ResponseBody::Refused(refusal @ Refusal::FoundsAlone { .. }) => {
+            *body = ResponseBody::Denied(refusal.to_string());
+            return;
+        }
+        ResponseBody::Status(status) | ResponseBody::ChangeTimedOut(status) => status.fault.as_mut(),
+        ResponseBody::Blocked(obstacle) => match &mut **obstacle {
+            Obstacle::Halted { fault, .. } => Some(&mut **fault),
+            _ => None,
+        },
+        _ => None,
+    };
+    if let Some(fault @ Fault::OtherCluster { .. }) = fault {
+        *fault = StorageError::Io { what: fault.to_string() }.into();
+    }
+}
+
+/// Returns the response to a server of release 0.4.0 that asks for this one's report, to create a cluster in its way.
+pub(crate) fn refuse_report() -> ResponseBody {
+    ResponseBody::Denied("it runs a newer release: use the same release on all servers for the first start".into())
 }
 
 /// Decodes a response from a server that speaks protocol 28.

@@ -206,7 +206,7 @@ fn missing_leader(statuses: &[&ServerStatus]) -> Option<String> {
     } else if statuses.iter().all(|status| status.members.is_empty()) {
         "the servers were started with --join, and wait for a cluster. To create a new one, run init"
     } else if statuses.iter().all(|status| status.last_index.0 == 0) {
-        "a new cluster may wait for all its members. Start them"
+        "a new cluster may wait for all its members. Start them, or see their logs"
     } else {
         "no election has succeeded yet. Try again, then check the logs of the members and their network"
     };

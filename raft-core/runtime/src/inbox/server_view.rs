@@ -8,8 +8,8 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::time::Duration;
 
-use raft_core::error::{InitRefusal, StorageError};
-use raft_core::internals::EmptyServer;
+use raft_core::error::StorageError;
+use raft_core::internals::{Proposal, StalledFounding};
 use raft_core::status::Status;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, Replica, StateMachine, Storage, Transport};
@@ -54,11 +54,13 @@ pub trait ServerView {
     /// Begins a snapshot without waiting for its end.
     fn start_snapshot(&mut self);
 
-    /// See [`Node::report_empty`](raft_core::Node::report_empty).
-    fn report_empty(&self) -> Result<EmptyServer, InitRefusal>;
+    /// See [`Node::stalled_founding`](raft_core::Node::stalled_founding).
+    #[doc(hidden)]
+    fn stalled_founding(&self) -> Option<StalledFounding>;
 
-    /// See [`Replica::init`].
-    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitRefusal>;
+    /// See [`Replica::stand_in`].
+    #[doc(hidden)]
+    fn stand_in(&mut self, proposal: Proposal);
 }
 
 impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica<S, T, M> {
@@ -113,11 +115,11 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
         self.create_snapshot();
     }
 
-    fn report_empty(&self) -> Result<EmptyServer, InitRefusal> {
-        self.node().report_empty()
+    fn stalled_founding(&self) -> Option<StalledFounding> {
+        self.node().stalled_founding()
     }
 
-    fn init(&mut self, others: Vec<EmptyServer>) -> Result<(), InitRefusal> {
-        self.init(others)
+    fn stand_in(&mut self, proposal: Proposal) {
+        self.stand_in(proposal);
     }
 }

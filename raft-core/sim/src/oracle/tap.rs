@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use raft_core::error::StorageError;
 use raft_core::message::{AppendEntriesResponse, Body};
-use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Action, Configuration, Digest, Entry, LogIndex, Message, NodeId, Payload, Storage, Term};
 use raft_typed::codec;
 use raft_typed::internals::{SessionReply, reply_hash};
@@ -445,7 +445,7 @@ fn vote(hard_state: &HardState) -> Option<(Term, NodeId)> {
 }
 
 /// Checks that every quorum of one configuration overlaps with every quorum of the next, and that no voter changes its
-/// disk. The first configuration is exempt from the second rule: servers may start with different incarnations in it.
+/// disk without a vacancy in between. The first configuration is exempt from the second rule: servers may start with different incarnations in it.
 fn check_transition(before: &Configuration, next: &Configuration, is_genesis: bool) -> Result<(), &'static str> {
     // The voters change only through a joint configuration: from old, to old and new, to new (§6).
     let quorums_overlap = match (before.is_joint(), next.is_joint()) {
@@ -455,7 +455,9 @@ fn check_transition(before: &Configuration, next: &Configuration, is_genesis: bo
     };
     let members = || next.voters().iter().chain(next.voters_outgoing()).chain(next.learners());
     let votes = |id| before.is_voter(id) || next.is_voter(id);
-    let keeps_disk = |id| !votes(id) || before.incarnation(id).matches(next.incarnation(id));
+    // Every quorum with a vacant seat is also one with the disk before or after it.
+    let is_vacant = |id| [before, next].iter().any(|held| held.incarnation(id) == Incarnation::VACANT);
+    let keeps_disk = |id| !votes(id) || is_vacant(id) || before.incarnation(id).matches(next.incarnation(id));
     if !quorums_overlap {
         Err("quorums may be disjoint")
     } else if !is_genesis && !members().all(|id| keeps_disk(*id)) {

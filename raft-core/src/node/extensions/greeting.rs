@@ -8,28 +8,19 @@
 //! of them differs, the receiver drops the message and sends a [`Greeting`] with the details. Both servers can then
 //! report the difference. This needs no connections, so it works with every transport and across restarts.
 //!
-//! # Discovery
-//!
-//! A server with an empty log also greets the other initial members. It takes no part in elections until all have
-//! responded, or until [`discovery_ticks`](crate::Config::discovery_ticks) have passed. If one of them has data, the
-//! empty server adopts its lineage, and therefore never creates a second cluster. A candidate that has recorded this
-//! very disk can have its vote without the wait.
-//!
-//! Until they have a lineage, servers also compare their initial members: two lists could each have a majority.
-//! Afterwards the log decides who is a member, and those lists no longer matter.
-//!
-//! A member with data may be down. So with [`waits_for_all_members`](crate::Config::waits_for_all_members), the time
-//! limit applies only after a cluster was found (fault A7).
+//! A server with an incarnation also greets the other members after each start. Those greetings let empty servers found
+//! a cluster (`founding.rs`), and show a server that it has started from an old copy of its disk (`old_copy.rs`).
 
 use alloc::boxed::Box;
 use alloc::string::ToString;
+use alloc::vec::Vec;
 
 use crate::node::Node;
 use crate::node::state::known_peers::RefusedPeer;
-use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 use crate::types::action::Action;
-use crate::types::error::{Mismatch, PeerFault};
+use crate::types::error::{Fault, Mismatch, PeerFault};
+use crate::types::founding::InitRefusal;
 use crate::types::message::{Body, Greeting, Message};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
@@ -39,22 +30,26 @@ use crate::types::{NodeId, Term};
 impl<S: Storage> Node<S> {
     /// Returns whether the protocol may handle this message: it is meant for this disk, and has this server's lineage
     /// and settings. A greeting is handled here, and goes no further.
-    pub(in crate::node) fn admit(&mut self, message: &Message) -> bool {
-        if let Body::Greeting(greeting) = &message.body {
-            self.answer_greeting(message);
-            self.on_greeting(message, greeting);
-            return false;
+    pub(in crate::node) fn admit(&mut self, message: &Message) -> Result<bool, Fault> {
+        if message.body.is_greeting() {
+            self.receive_greeting(message)?;
+            return Ok(false);
         }
 
-        let agrees = message.lineage == self.lineage && message.settings == self.settings_digest();
+        if message.lineage != self.lineage {
+            self.on_other_lineage(message, message.to_incarnation)?;
+        }
+        // Without a lineage, there is no cluster whose messages this server could handle.
+        let agrees =
+            message.lineage == self.lineage && message.settings == self.settings.digest() && !self.awaits_lineage();
         if !message.to_incarnation.matches(self.identity.incarnation) {
             self.on_message_for_other_disk(message, agrees);
-            return false;
+            return Ok(false);
         }
         // The message has only a digest of the settings. An exchange of greetings shows both servers what differs.
         if !agrees {
-            self.greet(message.from, false);
-            return false;
+            self.greet(message.from);
+            return Ok(false);
         }
 
         self.peers.accept(message.from);
@@ -64,7 +59,20 @@ impl<S: Storage> Node<S> {
             // Followers exchange no messages, so the call of `accept` above would never end these refusals.
             self.peers.forget_outdated(self.configurations.current());
         }
-        true
+        Ok(true)
+    }
+
+    /// Handles a greeting, and responds to it.
+    #[cold]
+    fn receive_greeting(&mut self, message: &Message) -> Result<(), Fault> {
+        self.protocols.record(message);
+        match &message.body {
+            Body::Greeting(greeting) => self.on_greeting(message, greeting)?,
+            Body::Greeting28(greeting) => self.on_greeting_28(message, greeting)?,
+            _ => {}
+        }
+        self.answer_greeting(message);
+        self.resume_campaign()
     }
 
     /// Responds with a greeting to a message for another disk under this server's id (`incarnation.rs`). `agrees` is
@@ -77,48 +85,68 @@ impl<S: Storage> Node<S> {
         }
         // A transport may copy all of the member's entries to this process. A greeting per heartbeat is enough.
         if !message.carries_data() {
-            self.greet(message.from, false);
+            self.greet(message.from);
         }
     }
 
     /// Responds to a greeting, unless that is a response itself. A halted server does this too, because it may have the
     /// only copy of the data.
     pub(in crate::node) fn answer_greeting(&mut self, message: &Message) {
-        if matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response) {
-            self.greet(message.from, true);
+        match &message.body {
+            Body::Greeting(greeting) if !greeting.is_response => self.send_greeting(message.from, true),
+            Body::Greeting28(greeting) if !greeting.is_response => self.answer_greeting_28(message),
+            _ => {}
         }
     }
 
-    /// Restarts the time limit of the discovery, because a peer may have data or may create another cluster. Also ends
-    /// a campaign of an empty server, because the votes may already be on their way.
+    /// Restarts the wait before the caller may stand in for absent servers, because one of them is running and may have
+    /// data.
     pub(in crate::node) fn prolong_discovery(&mut self) {
         self.peers.prolong_discovery(self.now, self.config.discovery_ticks);
-        if self.is_discovering() && matches!(self.role, Role::PreCandidate { .. } | Role::Candidate { .. }) {
-            self.become_follower(self.current_term, None);
+    }
+
+    /// Greets the awaited peers at the first tick, and then once per heartbeat interval.
+    pub(in crate::node) fn tick_greetings(&mut self) {
+        if self.now.saturating_sub(1).is_multiple_of(u64::from(self.config.heartbeat_ticks)) {
+            self.greet_awaited_peers();
         }
     }
 
-    /// Greets the initial members that have not responded yet, while the log is empty.
-    pub(in crate::node) fn tick_discovery(&mut self) {
-        // At the first tick, and then once per heartbeat interval.
-        let is_due = self.now.saturating_sub(1).is_multiple_of(u64::from(self.config.heartbeat_ticks));
-        if is_due && self.is_empty() {
-            for peer in self.peers.undiscovered().to_vec() {
-                self.greet(peer, false);
-            }
-        }
-
-        // With `waits_for_all_members`, the discovery outlasts its time limit. Report who is missing.
-        if self.now == self.peers.discovery_end() && self.is_discovering() {
-            for peer in self.peers.undiscovered().to_vec() {
-                self.notify(Notice::MemberAwaited { peer });
-            }
-        }
+    pub(in crate::node) fn greet_awaited_peers(&mut self) {
+        self.awaited_peers().into_iter().for_each(|peer| self.greet(peer));
     }
 
-    /// Compares the sender of a greeting with this server, and refuses or accepts it.
-    fn on_greeting(&mut self, message: &Message, greeting: &Greeting) {
+    /// Returns the peers whose greetings this server lacks: founders without a recent report, and members that haven't
+    /// greeted it since its start.
+    pub(crate) fn awaited_peers(&self) -> Vec<NodeId> {
+        // A follower gets all that it needs from its leader.
+        let is_following = self.leader().is_some_and(|leader| leader != self.config.id);
+        if is_following || !self.identity.incarnation.is_known() {
+            return Vec::new();
+        }
+        if self.is_empty() {
+            let lifetime = self.config.election_timeout_ticks.into();
+            let mut founders = self.other_founders();
+            founders.retain(|id| self.peers.report(*id, self.now, lifetime).is_none());
+            return founders;
+        }
+        // An idle leader calls this for each heartbeat, so it must not allocate unless a member is missing.
+        let current = self.configurations.current();
+        let members = current.voters().iter().chain(current.voters_outgoing()).chain(current.learners());
+        members.copied().filter(|id| *id != self.config.id && !self.peers.has_greeted(*id)).collect()
+    }
+
+    /// Records what a greeting reports, and refuses or accepts its sender.
+    pub(in crate::node) fn on_greeting(&mut self, message: &Message, greeting: &Greeting) -> Result<(), Fault> {
         let Message { from, lineage, .. } = *message;
+        // An empty sender is no evidence that the data of its lineage still exists, so it doesn't pass the id on.
+        let has_data = lineage.is_known() && !greeting.is_empty;
+        if has_data && lineage != self.lineage {
+            self.on_other_lineage(message, greeting.receiver.unwrap_or_default())?;
+        }
+        if has_data && lineage == self.lineage {
+            self.on_committed_elsewhere(from, greeting.committed);
+        }
 
         // A second process uses the id of a member that may be running. Its greeting must not count for that member.
         let is_other_disk = !self.incarnation_of(from).matches(message.from_incarnation);
@@ -127,28 +155,25 @@ impl<S: Storage> Node<S> {
             if !greeting.is_empty {
                 self.drop_message(from, PeerFault::OtherIncarnation);
             }
-            return;
+            return Ok(());
         }
 
-        if let Some(mismatch) = self.initial_members_mismatch(greeting) {
-            // Each side could have a majority of its own list, and create a cluster.
-            self.prolong_discovery();
-            return self.refuse(message, mismatch);
+        let other_setting = self.settings.mismatch(&greeting.settings);
+        self.record_report(from, greeting, other_setting.is_some());
+        if let Some(mismatch) = self.initial_members_mismatch(greeting).or(other_setting) {
+            self.refuse(message, mismatch);
+            return Ok(());
         }
-        if let Some(mismatch) = self.settings.mismatch(&greeting.settings) {
-            return self.refuse(message, mismatch);
-        }
-        self.peers.discovered(from);
-
         // Lineages conflict only if both servers are tied to theirs. One without data adopts the other's when it is
         // added.
-        let has_data = lineage.is_known() && !greeting.is_empty;
         if has_data && lineage != self.lineage && !self.may_change_lineage() {
             mark!(OtherLineageRefused);
-            return self.refuse(message, Mismatch::Lineage { own: self.lineage, other: lineage });
+            self.refuse(message, Mismatch::Lineage { own: self.lineage, other: lineage });
+            return Ok(());
         }
         self.peers.accept(from);
 
+        self.advance_founding(greeting.proposal.clone());
         if has_data && self.is_empty() {
             self.on_cluster_found(from, greeting);
         }
@@ -157,26 +182,38 @@ impl<S: Storage> Node<S> {
         if is_other_disk && greeting.is_empty {
             self.on_disk_lost(from);
         }
+        Ok(())
     }
 
-    /// Returns the difference between the two lists of initial members, if both servers might still create a cluster.
+    /// Records that a peer has greeted this server, and whether it could be a founder.
+    fn record_report(&mut self, from: NodeId, greeting: &Greeting, has_other_setting: bool) {
+        let report = match &greeting.report {
+            // A transport authenticates the sender, so a report counts only for that server.
+            Ok(server) if server.id != from => return self.drop_message(from, PeerFault::Misrouted),
+            Ok(_) if has_other_setting => Err(InitRefusal::OtherSettings(from)),
+            report => report.clone(),
+        };
+        let is_wanted = self.configurations.current().is_member(from) || self.other_founders().contains(&from);
+        self.peers.record_greeting(from, report, self.now, is_wanted);
+    }
+
+    /// Returns the difference between the two lists of initial members, if both servers would found a cluster by
+    /// themselves.
     fn initial_members_mismatch(&self, greeting: &Greeting) -> Option<Mismatch> {
-        let own = self.initial_members();
-        let other = &greeting.initial_members[..];
-        if self.lineage.is_known() || own.is_empty() || other.is_empty() || own == other {
-            return None;
-        }
+        let own = self.initial_members().filter(|_| self.awaits_lineage())?.voters();
+        let other = greeting.report.as_ref().ok().filter(|other| !other.joins && other.listed != own)?;
         let text = |ids: &[NodeId]| Configuration::new(ids.iter().copied()).to_string();
-        Some(Mismatch::Setting { name: SharedSettings::INITIAL_MEMBERS.into(), own: text(own), other: text(other) })
+        let name = SharedSettings::INITIAL_MEMBERS.into();
+        Some(Mismatch::Setting { name, own: text(own), other: text(&other.listed) })
     }
 
     /// Handles the greeting of a peer with data on an empty server: checks whether this server has lost its disk, and
     /// reports the cluster once.
     fn on_cluster_found(&mut self, from: NodeId, greeting: &Greeting) {
         let records_other_disk = greeting.receiver.is_some_and(|recorded| !recorded.matches(self.identity.incarnation));
-        // A server that joins leaves this decision to the leader's messages: the sender's configuration may be older
-        // than its addition.
-        if records_other_disk && self.identity.is_initial_member {
+        // A server that joins or has a leader leaves this decision to the leader's messages, because the sender's
+        // configuration may be older than its addition.
+        if records_other_disk && !self.has_joined && self.leader().is_none() {
             self.on_own_disk_lost();
         }
 
@@ -197,18 +234,33 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Sends a greeting. It has no term and promises nothing, so it waits for no write.
-    fn greet(&mut self, to: NodeId, is_response: bool) {
+    /// Begins an exchange of greetings.
+    fn greet(&mut self, to: NodeId) {
+        self.actions.push(Action::Send(self.opening_greeting(to)));
+    }
+
+    /// Sends a greeting that needs no response, because it only passes on news.
+    pub(in crate::node) fn announce(&mut self, to: NodeId) {
+        if self.protocols.speaks_29(to) { self.send_greeting(to, true) } else { self.greet(to) }
+    }
+
+    /// Sends a greeting. It has no term and only reports a promise that is durable, so it waits for no write.
+    pub(in crate::node) fn send_greeting(&mut self, to: NodeId, is_response: bool) {
+        let message = self.message(to, Term(0), Body::Greeting(Box::new(self.greeting(to, is_response))));
+        self.actions.push(Action::Send(message));
+    }
+
+    /// Describes this server to a peer.
+    pub(in crate::node) fn greeting(&self, to: NodeId, is_response: bool) -> Greeting {
         let configuration = self.configurations.current();
-        let receiver = if configuration.is_member(to) { Some(configuration.incarnation(to)) } else { None };
-        let greeting = Greeting {
+        Greeting {
             is_response,
             is_empty: self.is_empty(),
-            initial_members: self.initial_members().to_vec(),
-            receiver,
+            receiver: if configuration.is_member(to) { Some(configuration.incarnation(to)) } else { None },
             settings: self.settings.values().clone(),
-        };
-        let message = self.message(to, Term(0), Body::Greeting(Box::new(greeting)));
-        self.actions.push(Action::Send(message));
+            committed: self.last_committed(),
+            report: self.report_empty(),
+            proposal: self.founding.proposal.clone(),
+        }
     }
 }

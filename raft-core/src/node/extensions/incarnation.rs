@@ -11,23 +11,21 @@
 //!   (`greeting.rs`).
 //! * A leader drops the messages of another disk than the member's, and a candidate drops its votes. Other servers drop
 //!   nothing: their configuration may be older than the replacement.
+//! * A server only votes for a candidate that names its disk, and only campaigns if its own log records that disk.
 //! * If a member is silent while an *empty* disk greets under its id, the leader reports that the disk is lost.
-//! * Only a learner can get another disk, so no quorum changes by that (`replica/members/rejoin.rs`).
+//! * A voter only gets another disk by way of a vacant seat (`replica/members/rejoin.rs`).
 //!
 //! # Why this is sufficient
 //!
 //! A configuration with recorded incarnations names disks, not just ids. A new disk under an old id is therefore a
-//! different server, which is not a member, and the proofs of the paper hold for the servers that are. A member that is
-//! added becomes a voter only after the leader knows its disk, so only the initial members ever vote before their
-//! incarnations are recorded.
+//! different server, which is not a member, and the proofs of the paper hold for the servers that are. The first
+//! configuration records the disks of all founders (`founding.rs`), and a member that is added becomes a voter only
+//! after the leader knows its disk. (A log of release 0.4.0 may have a voter without one. That voter doesn't vote until
+//! a leader has recorded it.)
 //!
 //! # Limits
 //!
-//! * An initial member that loses its disk and restarts without
-//!   [`is_initial_member`](crate::Config::is_initial_member)` = false` looks like one that starts for the first time,
-//!   unless it reaches a server that has recorded its old disk. It may then vote for a candidate that has not. A
-//!   majority of such servers creates a second cluster, with another lineage (`lineage.rs`).
-//! * An old copy of a disk has the same incarnation, so it is not detected here.
+//! * An old copy of a disk has the same incarnation, so it is not detected here (`old_copy.rs`).
 //! * If a majority of the voters lose their disks, no quorum is left.
 
 use crate::node::Node;
@@ -42,15 +40,6 @@ use crate::types::quorum::Configuration;
 use crate::types::{Incarnation, NodeId};
 
 impl<S: Storage> Node<S> {
-    /// Records that this server joins an existing cluster, so that it does not act as an initial member after a
-    /// restart. The next step writes this to the storage.
-    pub(in crate::node) fn record_join(&mut self) {
-        if self.is_empty() && !self.identity.is_initial_member && !self.has_joined {
-            self.has_joined = true;
-            self.hard_state_changed = true;
-        }
-    }
-
     /// Returns the disk that this server expects of a member, which may be unknown. Until the log records it, a leader
     /// takes the first one that has responded.
     pub(crate) fn incarnation_of(&self, member: NodeId) -> Incarnation {
@@ -96,27 +85,20 @@ impl<S: Storage> Node<S> {
             return false;
         }
 
-        match (&mut self.role, body) {
-            // In a new cluster, the winner may have to record the disks of its voters (`overdue_configuration`).
-            (Role::Candidate { disks, .. }, Body::RequestVoteResponse(response))
-                if response.vote_granted && self.configurations.current().is_voter(from) =>
-            {
-                disks.entry(from).or_insert(disk);
-            }
-            // A response is a sign of life. The first one also shows the disk that the configuration must record.
-            (
-                Role::Leader(leader),
-                Body::AppendEntriesResponse(_)
+        // A response is a sign of life. The first one also shows the disk that the configuration must record.
+        let is_response = matches!(
+            body,
+            Body::AppendEntriesResponse(_)
                 | Body::HeartbeatResponse(_)
                 | Body::InstallSnapshotResponse(_)
-                | Body::Receiving,
-            ) => {
-                if let Some(progress) = leader.follower_mut(from) {
-                    progress.record_response(disk, self.now);
-                    leader.has_unrecorded_incarnation |= disk.is_known() && !expected.is_known();
-                }
-            }
-            _ => {}
+                | Body::Receiving
+        );
+        if is_response
+            && let Role::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.follower_mut(from)
+        {
+            progress.record_response(disk, self.now);
+            leader.has_unrecorded_incarnation |= disk.is_known() && !expected.is_known();
         }
         true
     }
@@ -165,50 +147,45 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Stops this server from acting as the member with its id. It is empty, and a server with data has recorded
-    /// another disk under that id.
+    /// Records that this server is empty, and that a server with data has recorded another disk under its id.
     pub(in crate::node) fn on_own_disk_lost(&mut self) {
-        // A candidate with an older log may not have recorded the lost disk, and must not get a vote either.
-        self.identity.is_initial_member = false;
-        self.record_join();
         self.has_lost_disk = true;
         self.replacement_report.request_check();
     }
 
-    /// Appends a configuration in which a learner has another disk. Does nothing for a voter, or during another change.
-    pub(in crate::node) fn on_replace_disk(&mut self, learner: NodeId, disk: Incarnation) -> Result<(), Fault> {
-        let current = self.configurations.current();
-        if self.check_no_change().is_err() || current.is_voter(learner) {
+    /// Appends the next configuration on the way to recording `disk` for a member. Does nothing during another change,
+    /// or before this leader has committed an entry of its term.
+    ///
+    /// A voter's seat is vacated first. A quorum of the old disk and one of the new disk need not overlap, but every
+    /// quorum with the vacant seat is also a quorum with either of them.
+    pub(in crate::node) fn on_replace_disk(&mut self, member: NodeId, disk: Incarnation) -> Result<(), Fault> {
+        if self.check_no_change().is_err() {
             return Ok(());
         }
+        let current = self.configurations.current();
+        let must_vacate = current.is_voter(member) && current.incarnation(member) != Incarnation::VACANT;
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
-        let Some(progress) = leader.follower_mut(learner) else { return Ok(()) };
-        // The acknowledgements of the old disk must not count for the new one.
-        *progress = Progress::new(self.log.last().index.next(), self.now);
-        self.append_configuration(current.clone().with_incarnation(learner, disk))
+        let Some(progress) = leader.follower_mut(member) else { return Ok(()) };
+        // The acknowledgements of the old disk must not count for the vacancy or for the new disk.
+        let next = self.log.last().index.next();
+        *progress = Progress::new(next, self.now);
+        if must_vacate {
+            mark!(SeatVacated);
+            progress.disk_lost(next);
+        }
+        let disk = if must_vacate { Incarnation::VACANT } else { disk };
+        self.append_configuration(current.clone().with_incarnation(member, disk))
     }
 
     /// Appends a configuration with new incarnations, as soon as no other membership change is in progress.
     pub(in crate::node) fn record_incarnations(&mut self) -> Result<(), Fault> {
         let Role::Leader(leader) = &self.role else { return Ok(()) };
-        if !leader.has_unrecorded_incarnation || leader.transfer.is_some() {
+        if !leader.has_unrecorded_incarnation || self.check_no_change().is_err() {
             return Ok(());
         }
-
-        // The rules for a membership change apply: the leader has committed an entry of its term, and the previous
-        // change is complete. The first no-op of a cluster commits only together with this configuration
-        // (`lineage.rs`), so it is enough that a quorum has it.
-        let current = self.configurations.current();
-        let quorum_has_noop = self.has_committed_in_term() || self.precedes_lineage(self.quorum_match_index());
-        // The check of the index also covers `is_joint`: the step that commits a joint configuration appends the final
-        // one (`next_membership_step`).
-        if current.is_joint() || !quorum_has_noop || self.configurations.index() > self.log.commit_index() {
-            return Ok(());
-        }
-
         mark!(IncarnationsRecorded);
         // This adds the incarnations, with `with_incarnations`.
-        self.append_configuration(current.clone())
+        self.append_configuration(self.configurations.current().clone())
     }
 
     /// Adds the incarnations that this leader has seen to a configuration that it is about to append. Recorded ones are
@@ -216,10 +193,9 @@ impl<S: Storage> Node<S> {
     pub(in crate::node) fn with_incarnations(&mut self, mut configuration: Configuration) -> Configuration {
         let Role::Leader(leader) = &mut self.role else { return configuration };
         leader.has_unrecorded_incarnation = false;
-        let seen = leader.followers().iter().map(|(id, progress)| (*id, progress.incarnation()));
-        for (id, incarnation) in seen.chain([(self.config.id, self.identity.incarnation)]) {
-            if !configuration.incarnation(id).is_known() {
-                configuration = configuration.with_incarnation(id, incarnation);
+        for (id, progress) in leader.followers() {
+            if !configuration.incarnation(*id).is_known() {
+                configuration = configuration.with_incarnation(*id, progress.incarnation());
             }
         }
         configuration

@@ -34,9 +34,8 @@ impl<S: Storage> Node<S> {
             Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader, message)),
             // An empty server may be waiting to join the new lineage, so it does not count as running the old one.
             Content::AskOpen => Some(if self.is_empty() { Content::GroupClosed } else { Content::Open }),
-            // The sender's host has closed the group, and may have its data, so an empty server waits. That can last
-            // forever, so one with a lineage does not wait: it creates no cluster, and the existing one may need its
-            // vote.
+            // The sender's host has closed the group, and may have its data. That only matters to a server that could
+            // found a cluster.
             Content::GroupClosed if !self.lineage.is_known() => {
                 self.on_peer_closed(message.from, Notice::PeerClosed { peer: message.from });
                 None
@@ -106,10 +105,10 @@ impl<S: Storage> Node<S> {
         Content::Following { leader, address: self.configuration().address(leader).unwrap_or_default().into() }
     }
 
-    /// Lets an empty server wait longer for an initial member whose storage is closed, and reports that once. The
-    /// member may have data, and this server must not create a second cluster beside it (fault M12).
+    /// Reports once that an empty server waits for a founder whose storage is closed. That founder may have data, so
+    /// nobody may stand in for it (fault M12).
     fn on_peer_closed(&mut self, peer: NodeId, notice: Notice) {
-        if self.is_empty() && !self.is_halted() && self.peers.undiscovered().contains(&peer) {
+        if self.is_empty() && !self.is_halted() && self.other_founders().contains(&peer) {
             self.prolong_discovery();
             let is_first = self.peers.record_closed_peer_found();
             if is_first {

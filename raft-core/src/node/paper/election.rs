@@ -12,7 +12,8 @@
 //! * A server that receives messages from a leader grants no votes (§6). A removed or isolated server therefore cannot
 //!   disrupt the cluster.
 //!
-//! A server that has lost its disk must not vote again. `incarnation.rs` explains how it is recognized.
+//! These rules assume that a disk forgets nothing. `incarnation.rs` deals with a lost disk, and `old_copy.rs` with an
+//! old copy of one.
 
 use crate::node::Node;
 use crate::node::state::role::Role;
@@ -28,8 +29,34 @@ impl<S: Storage> Node<S> {
         if self.advance_election_timer() {
             self.start_pre_vote()?;
             self.forget_leader();
+            self.report_missing_entry();
         }
         Ok(())
+    }
+
+    /// Starts an election at the caller's request. It waits for the founding of the cluster and for the greetings after
+    /// a start, so it begins those now instead of at the next tick.
+    pub(in crate::node) fn on_campaign(&mut self) -> Result<(), Fault> {
+        if !self.must_defer_campaign() {
+            return self.start_pre_vote();
+        }
+        self.is_campaign_due = true;
+        self.greet_awaited_peers();
+        self.advance_founding(None);
+        Ok(())
+    }
+
+    /// Starts the election that `on_campaign` has deferred, unless another server has won one meanwhile.
+    pub(in crate::node) fn resume_campaign(&mut self) -> Result<(), Fault> {
+        if !self.is_campaign_due || self.must_defer_campaign() {
+            return Ok(());
+        }
+        self.is_campaign_due = false;
+        if self.leader().is_none() { self.start_pre_vote() } else { Ok(()) }
+    }
+
+    fn must_defer_campaign(&self) -> bool {
+        self.initial_members().is_some() || self.awaits_greetings()
     }
 
     /// Returns whether the timeout has elapsed. It is longer on a slow link. The timer waits while the term or the vote
@@ -70,14 +97,14 @@ impl<S: Storage> Node<S> {
         let vote_granted = request.next_term > self.current_term
             && !self.has_active_leader()
             && self.is_up_to_date(request.last_log_term, request.last_log_index)
-            && !self.must_withhold_pre_vote();
+            && !self.must_withhold_pre_vote(&request);
         let response = PreVoteResponse { next_term: request.next_term, vote_granted };
         self.send(from, Body::PreVoteResponse(response));
     }
 
     /// Our further reasons to refuse a pre-vote.
-    fn must_withhold_pre_vote(&self) -> bool {
-        self.has_lease_promise() || self.may_have_lost_votes()
+    fn must_withhold_pre_vote(&self, request: &PreVote) -> bool {
+        self.has_lease_promise() || self.may_have_forgotten(request.last_log_term, request.last_log_index)
     }
 
     /// Counts a pre-vote. Responses to an earlier round are ignored: that round has been won, lost or restarted (fault
@@ -120,15 +147,16 @@ impl<S: Storage> Node<S> {
     fn must_withhold_vote(&self, candidate: NodeId, request: &RequestVote) -> bool {
         let is_new_vote = self.voted_for != Some(candidate);
         let protects_leader = self.leader().is_some() || (self.has_lease_promise() && !request.leadership_transfer);
-        (is_new_vote && protects_leader) || self.may_have_lost_votes()
+        (is_new_vote && protects_leader) || self.may_have_forgotten(request.last_log_term, request.last_log_index)
     }
 
-    /// Whether this disk may be the replacement of one that has voted.
-    fn may_have_lost_votes(&self) -> bool {
-        // A candidate that names this very disk settles the question. This server may lag, and not know yet that it was
-        // added again (fault M5). And discovery may never end: a damaged member responds only after an election.
+    /// Whether this server may have forgotten a vote or an entry that would rule out a candidate whose log ends here.
+    fn may_have_forgotten(&self, last_log_term: Term, last_log_index: LogIndex) -> bool {
+        // This disk may replace one that has voted, unless the candidate names it. This server's own log can't settle
+        // that: it may lag, and not show yet that the server was added again (fault M5).
         let is_named = self.handled.is_some_and(|message| message.names_this_disk);
-        !is_named && (self.is_discovering() || !self.identity.is_recorded_in(self.configurations.current()))
+        let may_be_new_disk = self.identity.incarnation.is_known() && !is_named;
+        may_be_new_disk || self.awaits_greetings() || self.is_known_to_lag(last_log_term, last_log_index)
     }
 
     pub(in crate::node) fn on_request_vote_response(
@@ -209,13 +237,10 @@ impl<S: Storage> Node<S> {
         let id = self.config.id;
         let identity = self.identity;
         let is_voter = |held: &Configuration| held.is_voter(id) && identity.is_recorded_in(held);
-        // The cluster exists, but this log does not record its disks yet (fault M12).
-        let lacks_beginning = self.lineage.is_known()
-            && identity.incarnation.is_known()
-            && self.configurations.current().lineage().is_none();
         !matches!(self.role, Role::Leader(_))
-            && !self.is_discovering()
-            && !lacks_beginning
+            && !self.awaits_lineage()
+            && !self.awaits_greetings()
+            && !self.lacks_committed_entry()
             && self.configurations.may_campaign(is_voter, self.log.commit_index())
             && !identity.is_replaced_in(self.configurations.current())
             && self.current_term.next() > self.current_term

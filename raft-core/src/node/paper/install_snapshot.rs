@@ -142,14 +142,15 @@ impl<S: Storage> Node<S> {
     }
 
     /// Our further conditions: the chunk is well-formed, and does not contradict this log. Reports a violation.
-    fn admit_chunk(&mut self, from: NodeId, chunk: &SnapshotChunk) -> Result<bool, StorageError> {
+    fn admit_chunk(&mut self, from: NodeId, chunk: &SnapshotChunk) -> Result<bool, Fault> {
         if !self.is_well_formed_chunk(chunk) {
             self.drop_message(from, PeerFault::Malformed);
             return Ok(false);
         }
         let snapshot_end = chunk.meta.last_entry();
         if self.contradicts(self.entry_at(snapshot_end.index)?, snapshot_end) {
-            self.report_divergence(from, snapshot_end.index);
+            // A snapshot only covers committed entries.
+            self.on_conflict(from, snapshot_end.index, snapshot_end.index)?;
             return Ok(false);
         }
         Ok(true)

@@ -9,7 +9,7 @@ use crate::node::state::role::{Leader, Role};
 use crate::traits::storage::Storage;
 use crate::types::action::RoleName;
 use crate::types::quorum::Configuration;
-use crate::types::{LogIndex, NodeId, Term};
+use crate::types::{Incarnation, LogIndex, NodeId, Term};
 
 /// The values of a node that `check_transition` compares before and after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +145,10 @@ fn check_membership<S: Storage>(node: &Node<S>, leader: &Leader) -> Result<(), &
         (previous.is_none_or(|(index, _)| *index <= node.log.commit_index()), "one configuration is uncommitted"),
         (previous.is_none_or(|(_, previous)| is_successor(previous, current)), "consecutive quorums intersect (§6)"),
         (!node.is_replaced(), "a leader has the recorded disk"),
-        (previous.is_none_or(|(_, previous)| keeps_incarnations(previous, current)), "voters keep their disks"),
+        (
+            previous.is_none_or(|(_, previous)| keeps_incarnations(previous, current)),
+            "a voter changes its disk only through a vacancy",
+        ),
     ])
 }
 
@@ -161,7 +164,8 @@ fn is_successor(previous: &Configuration, next: &Configuration) -> bool {
 fn keeps_incarnations(previous: &Configuration, next: &Configuration) -> bool {
     let mut remaining = previous.details.iter().filter(|(id, _)| next.is_member(*id));
     let votes = |id| previous.is_voter(id) || next.is_voter(id);
-    remaining.all(|(id, member)| !votes(*id) || member.incarnation.matches(next.incarnation(*id)))
+    let is_vacant = |id| [previous, next].iter().any(|it| it.incarnation(id) == Incarnation::VACANT);
+    remaining.all(|(id, member)| !votes(*id) || is_vacant(*id) || member.incarnation.matches(next.incarnation(*id)))
 }
 
 fn check<const N: usize>(rules: Rules<N>) -> Result<(), &'static str> {

@@ -103,6 +103,11 @@ impl<S: Storage> Node<S> {
         }
 
         let is_new = |id| !current.is_voter(id);
+        let id = self.config.id;
+        if current.voters() == [id] && target.voters().iter().any(|voter| is_new(*voter)) && self.would_found_alone() {
+            mark!(GrowthOfSoleFounderRefused);
+            return Err(Refusal::FoundsAlone { id });
+        }
         // New voters may still be silent: they then begin as learners.
         self.check_voters(leader, &target, is_new)?;
         // An acknowledgement from before the member was added may belong to a disk that is lost by now.
@@ -118,6 +123,23 @@ impl<S: Storage> Node<S> {
         let learners = current.learners().iter().chain(target.voters()).copied().filter(|id| is_new(*id));
         let with_learners = Configuration::joint(current.voters().iter().copied(), [], learners);
         Ok((with_learners.inheriting(&target).inheriting(current), true))
+    }
+
+    /// Checks that the other voters could commit entries while the seat of `member` is vacant.
+    pub(crate) fn check_vacancy(&self, member: NodeId) -> Result<(), Refusal> {
+        let leader = self.check_no_change()?;
+        let is_available = |id| id != member && self.is_responsive(leader, id);
+        let current = self.configurations.current();
+        if current.is_quorum(is_available) {
+            return Ok(());
+        }
+        let silent = current.voters().iter().find(|id| **id != member && !is_available(**id));
+        Err(Refusal::VoterUnreachable { id: silent.copied().unwrap_or(member) })
+    }
+
+    /// Whether this server would found a second cluster after losing its disk (`founding.rs`).
+    fn would_found_alone(&self) -> bool {
+        self.identity.incarnation.is_known() && self.config.would_found_alone()
     }
 
     /// Checks that the voters of `target` could commit entries. Those that `may_be_silent` count without a response.

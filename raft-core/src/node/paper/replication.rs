@@ -59,10 +59,8 @@ enum Comparison {
 #[derive(Clone, Copy)]
 enum InvalidAppend {
     Malformed,
-    /// Both logs have this entry with the same term, but its digests differ.
-    Diverged(LogIndex),
-    /// The leader has an entry of another term in place of this committed one.
-    LacksCommitted(LogIndex),
+    /// The leader has another entry at this index, although it has the same term or is committed here.
+    Conflict(LogIndex),
 }
 
 // On the leader.
@@ -96,10 +94,6 @@ impl<S: Storage> Node<S> {
             // The target could never catch up with a log that grows (fault E13).
             mark!(ProposalDuringTransfer);
             return Some(Refusal::TransferInProgress { target: transfer.target });
-        }
-        // A new cluster must have its lineage id before its first command (`lineage.rs`).
-        if self.awaits_lineage() {
-            return Some(Refusal::NoCommitInTerm);
         }
         if is_empty {
             return Some(Refusal::Empty);
@@ -214,10 +208,6 @@ impl<S: Storage> Node<S> {
     /// log[N].term == currentTerm: set commitIndex = N. Returns whether the commit index has increased.
     pub(in crate::node) fn update_commit_index(&mut self) -> bool {
         let index = self.quorum_match_index();
-        // The first no-op of a new cluster commits only together with the configuration after it (`lineage.rs`).
-        if self.precedes_lineage(index) {
-            return false;
-        }
         let Role::Leader(leader) = &mut self.role else { return false };
         // The entries of the current term are exactly those from the leader's first one on.
         if index < leader.first_index {
@@ -228,7 +218,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// The last entry that a quorum is known to have.
-    pub(in crate::node) fn quorum_match_index(&self) -> LogIndex {
+    fn quorum_match_index(&self) -> LogIndex {
         let Role::Leader(leader) = &self.role else { return self.log.commit_index() };
         let id = self.config.id;
         let own_match_index = self.log.persisted_index();
@@ -299,17 +289,23 @@ impl<S: Storage> Node<S> {
     fn refuse_append(&mut self, from: NodeId, reason: InvalidAppend, leader_commit: LogIndex) -> Result<(), Fault> {
         match reason {
             InvalidAppend::Malformed => self.drop_message(from, PeerFault::Malformed),
-            // A server has lost its disk before any was recorded, and has elected a second leader (`lineage.rs`).
-            InvalidAppend::Diverged(_) if self.has_provisional_lineage() => self.discard_provisional_lineage()?,
-            InvalidAppend::Diverged(index) => self.report_divergence(from, index),
-            InvalidAppend::LacksCommitted(index) => {
-                self.report_divergence(from, index);
-                // The leader has committed its own entry, so a majority has lost this one. Following the leader would
-                // remove the last copy (fault D10).
-                if leader_commit >= index {
-                    return Err(Fault::CommittedEntryLost { index });
-                }
-            }
+            InvalidAppend::Conflict(index) => self.on_conflict(from, index, leader_commit)?,
+        }
+        Ok(())
+    }
+
+    /// Reports that the leader has another entry at `index`, although it has the same term or is committed here.
+    pub(in crate::node) fn on_conflict(
+        &mut self,
+        leader: NodeId,
+        index: LogIndex,
+        leader_commit: LogIndex,
+    ) -> Result<(), Fault> {
+        self.report_divergence(leader, index);
+        // Each side has committed its own entry, so a majority has lost this one. Following the leader would remove the
+        // last copy, and carrying on would serve a state that the cluster doesn't have (fault D10).
+        if index <= self.log.commit_index() && index <= leader_commit {
+            return Err(Fault::CommittedEntryLost { index });
         }
         Ok(())
     }
@@ -328,12 +324,12 @@ impl<S: Storage> Node<S> {
             let own = if prev <= last { Some(self.log.entry_meta(&self.storage, prev)?) } else { None };
             match own.filter(|own| own.term == request.prev_log_term) {
                 // Every leader has all committed entries (§5.4.3), so a mismatch here is no ordinary conflict.
-                None if prev <= commit => return Ok(Comparison::Invalid(InvalidAppend::LacksCommitted(prev))),
+                None if prev <= commit => return Ok(Comparison::Invalid(InvalidAppend::Conflict(prev))),
                 None => return Ok(Comparison::NoPreviousEntry),
                 Some(own) => {
                     let expected = request.prev_log_hash.as_deref();
                     if own.digest.zip(expected).is_some_and(|(own, expected)| own != *expected) {
-                        return Ok(Comparison::Invalid(InvalidAppend::Diverged(prev)));
+                        return Ok(Comparison::Invalid(InvalidAppend::Conflict(prev)));
                     }
                 }
             }
@@ -348,7 +344,7 @@ impl<S: Storage> Node<S> {
             let own = self.log.entry_meta(&self.storage, entry.index)?;
             if own.term != entry.term {
                 if entry.index <= commit {
-                    return Ok(Comparison::Invalid(InvalidAppend::LacksCommitted(entry.index)));
+                    return Ok(Comparison::Invalid(InvalidAppend::Conflict(entry.index)));
                 }
                 first_conflict = Some(entry.index);
                 break;
@@ -356,7 +352,7 @@ impl<S: Storage> Node<S> {
             // The request has no digests for its entries, so compute the leader's by continuing the hash chain.
             digest = digest.and_then(|prev| self.storage.link(&prev, entry));
             if own.digest.zip(digest).is_some_and(|(own, expected)| own != expected) {
-                return Ok(Comparison::Invalid(InvalidAppend::Diverged(entry.index)));
+                return Ok(Comparison::Invalid(InvalidAppend::Conflict(entry.index)));
             }
             verified = entry.index;
         }

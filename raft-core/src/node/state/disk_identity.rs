@@ -4,8 +4,6 @@
 //! (fault M10). Each disk therefore has a random identifier, its *incarnation*, and the configuration records that of
 //! each member. `incarnation.rs` explains the whole mechanism.
 
-use alloc::vec::Vec;
-
 use crate::types::quorum::Configuration;
 use crate::types::{Incarnation, NodeId};
 
@@ -15,10 +13,6 @@ pub(crate) struct DiskIdentity {
     pub(crate) id: NodeId,
     /// Unknown if the storage has no incarnations.
     pub(crate) incarnation: Incarnation,
-    /// Whether a configuration that records no disk for this id may mean this server ([`Config::is_initial_member`]).
-    ///
-    /// [`Config::is_initial_member`]: crate::Config::is_initial_member
-    pub(crate) is_initial_member: bool,
 }
 
 /// The disks in the message that the current step handles.
@@ -48,33 +42,15 @@ impl ReplacementReport {
 }
 
 impl DiskIdentity {
-    /// Whether the configuration refers to this server's disk, and not to one that it has replaced.
+    /// Whether the configuration records this server's disk. A storage without incarnations is never recorded, and
+    /// needs no record.
     pub(crate) fn is_recorded_in(&self, configuration: &Configuration) -> bool {
-        let recorded = configuration.incarnation(self.id);
-        if recorded.is_known() {
-            recorded.matches(self.incarnation)
-        } else {
-            // No disk is recorded yet. The initial members must still be able to elect their first leader, and a
-            // storage without incarnations is never recorded.
-            self.is_initial_member || !self.incarnation.is_known()
-        }
+        configuration.incarnation(self.id) == self.incarnation
     }
 
-    /// Whether the configuration refers to another disk under this server's id. A new learner without a recorded disk
-    /// is not replaced, but new.
+    /// Whether the configuration records another disk under this server's id, or a vacancy.
     pub(crate) fn is_replaced_in(&self, configuration: &Configuration) -> bool {
-        let is_expected = configuration.is_voter(self.id) || configuration.incarnation(self.id).is_known();
-        is_expected && !self.is_recorded_in(configuration)
-    }
-
-    /// Returns the servers with which this one could create a cluster. There are none if it joins a cluster, or if its
-    /// storage has no incarnations.
-    pub(crate) fn other_initial_members(&self, configuration: &Configuration) -> Vec<NodeId> {
-        let may_create = self.is_initial_member && self.incarnation.is_known() && configuration.is_voter(self.id);
-        if !may_create {
-            return Vec::new();
-        }
-        configuration.members().into_iter().filter(|member| *member != self.id).collect()
+        !configuration.incarnation(self.id).matches(self.incarnation)
     }
 }
 
@@ -85,27 +61,25 @@ mod tests {
     const OLD: Incarnation = Incarnation(1);
     const NEW: Incarnation = Incarnation(2);
 
-    fn server(incarnation: Incarnation, is_initial_member: bool) -> DiskIdentity {
-        DiskIdentity { id: NodeId(1), incarnation, is_initial_member }
+    fn server(incarnation: Incarnation) -> DiskIdentity {
+        DiskIdentity { id: NodeId(1), incarnation }
     }
 
     #[test]
-    fn m10_only_the_recorded_disk_may_vote() {
+    fn m10_only_the_recorded_disk_is_the_member() {
         let recorded = Configuration::new([NodeId(1)]).with_incarnation(NodeId(1), OLD);
         for (disk, is_recorded) in [(OLD, true), (NEW, false)] {
-            assert_eq!(server(disk, true).is_recorded_in(&recorded), is_recorded);
-            assert_eq!(server(disk, true).is_replaced_in(&recorded), !is_recorded);
+            assert_eq!(server(disk).is_recorded_in(&recorded), is_recorded);
+            assert_eq!(server(disk).is_replaced_in(&recorded), !is_recorded);
         }
+        assert!(server(OLD).is_replaced_in(&recorded.with_incarnation(NodeId(1), Incarnation::VACANT)));
     }
 
     #[test]
-    fn m10_without_a_recorded_disk_only_an_initial_member_may_vote() {
+    fn m10_a_disk_without_a_record_is_neither_the_member_nor_replaced() {
         let unrecorded = Configuration::new([NodeId(1)]);
-        assert!(server(OLD, true).is_recorded_in(&unrecorded));
-        assert!(!server(OLD, false).is_recorded_in(&unrecorded));
-        assert!(server(OLD, false).is_replaced_in(&unrecorded));
-        assert!(server(Incarnation::UNKNOWN, false).is_recorded_in(&unrecorded), "the storage has no incarnations");
-        let learner = Configuration::joint([NodeId(2)], [], [NodeId(1)]);
-        assert!(!server(OLD, false).is_replaced_in(&learner), "a new learner");
+        assert!(!server(OLD).is_recorded_in(&unrecorded));
+        assert!(!server(OLD).is_replaced_in(&unrecorded));
+        assert!(server(Incarnation::UNKNOWN).is_recorded_in(&unrecorded), "the storage has no incarnations");
     }
 }

@@ -3,8 +3,8 @@
 //! Servers exchange *greetings* to compare their settings and the origins of their logs (`greeting.rs`). This file has
 //! the state for two uses of them:
 //!
-//! * *Discovery*: an empty server waits for the other initial members before it takes part in elections, because one of
-//!   them may have the data of an existing cluster.
+//! * *Reports*: empty servers only found a cluster if all of them are empty (`founding.rs`), and no server votes for a
+//!   log that lacks an entry which a peer has reported as committed (`old_copy.rs`).
 //! * *Refusals*: a server drops the messages of a peer that differs. It keeps the reason for its status, and to report
 //!   it only once.
 
@@ -12,16 +12,21 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::types::error::Mismatch;
+use crate::types::founding::{EmptyServer, InitRefusal};
 use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
-use crate::types::{Incarnation, NodeId};
+use crate::types::{Incarnation, LogIndex, NodeId, Term};
 
-/// The state of the discovery, and the refused peers.
+/// The reports of the peers, and the refused peers.
 #[derive(Clone, Debug)]
 pub(crate) struct KnownPeers {
-    /// The initial members that have not responded with equal settings.
-    undiscovered: Vec<NodeId>,
-    /// The tick at which an empty server stops waiting for them.
+    /// Whether each peer could be a founder by its last greeting, and the tick of that greeting.
+    reports: BTreeMap<NodeId, (Result<EmptyServer, InitRefusal>, u64)>,
+    /// The most up-to-date entry that a peer of this lineage has reported as committed, and that peer.
+    committed: Option<(NodeId, (Term, LogIndex))>,
+    /// The tick at which a server that has just started stops waiting for the greetings of the other voters.
+    start_wait_end: u64,
+    /// The tick from which an initial member that hasn't responded counts as absent.
     discovery_end: u64,
     /// Whether a peer with data was reported.
     has_found_cluster: bool,
@@ -42,12 +47,15 @@ pub(crate) struct RefusedPeer {
 }
 
 impl KnownPeers {
-    /// Limits `refused`, so that peers with ever new ids cannot fill the memory. A cluster has far fewer members.
-    const REFUSED_MAX: usize = 64;
+    /// Limits `refused` and `reports`, so that peers with ever new ids cannot fill the memory. A cluster has far fewer
+    /// members.
+    const PEERS_MAX: usize = 64;
 
-    pub(crate) fn new(undiscovered: Vec<NodeId>, discovery_ticks: u32) -> Self {
+    pub(crate) fn new(start_wait_ticks: u32, discovery_ticks: u32) -> Self {
         Self {
-            undiscovered,
+            reports: BTreeMap::new(),
+            committed: None,
+            start_wait_end: start_wait_ticks.into(),
             discovery_end: discovery_ticks.into(),
             has_found_cluster: false,
             has_found_closed_peer: false,
@@ -55,13 +63,53 @@ impl KnownPeers {
         }
     }
 
-    pub(crate) fn undiscovered(&self) -> &[NodeId] {
-        &self.undiscovered
+    /// Records the report in a greeting. The limit doesn't apply to a peer that `is_wanted`, such as a member.
+    pub(crate) fn record_greeting(
+        &mut self,
+        peer: NodeId,
+        report: Result<EmptyServer, InitRefusal>,
+        now: u64,
+        is_wanted: bool,
+    ) {
+        if is_wanted || self.reports.len() < Self::PEERS_MAX {
+            self.reports.insert(peer, (report, now));
+        }
     }
 
-    /// Records that this peer has responded with equal settings.
-    pub(crate) fn discovered(&mut self, peer: NodeId) {
-        self.undiscovered.retain(|other| *other != peer);
+    /// Whether this peer has sent a greeting since this server's start.
+    pub(crate) fn has_greeted(&self, peer: NodeId) -> bool {
+        self.reports.contains_key(&peer)
+    }
+
+    /// Returns the last report of a peer, unless it's `lifetime` ticks old. That the peer has data never expires.
+    pub(crate) fn report(&self, peer: NodeId, now: u64, lifetime: u64) -> Option<&Result<EmptyServer, InitRefusal>> {
+        let (report, received_at) = self.reports.get(&peer)?;
+        let is_valid = now.saturating_sub(*received_at) < lifetime || matches!(report, Err(InitRefusal::NotEmpty(_)));
+        if is_valid { Some(report) } else { None }
+    }
+
+    /// Records an entry that `peer` knows to be committed, unless a more up-to-date one is known.
+    pub(crate) fn record_committed(&mut self, peer: NodeId, entry: (Term, LogIndex)) {
+        if self.committed.is_none_or(|(_, known)| known < entry) {
+            self.committed = Some((peer, entry));
+        }
+    }
+
+    pub(crate) const fn committed(&self) -> Option<(NodeId, (Term, LogIndex))> {
+        self.committed
+    }
+
+    /// Forgets the committed entry, because it says nothing about the log of another lineage.
+    pub(crate) const fn forget_committed(&mut self) {
+        self.committed = None;
+    }
+
+    pub(crate) const fn start_wait_end(&self) -> u64 {
+        self.start_wait_end
+    }
+
+    pub(crate) const fn end_start_wait(&mut self) {
+        self.start_wait_end = 0;
     }
 
     /// Lets the discovery end `ticks` from now.
@@ -115,7 +163,7 @@ impl KnownPeers {
     /// Records a refusal. Returns `false` if the peer is already refused for this reason.
     pub(crate) fn refuse(&mut self, peer: NodeId, refused: RefusedPeer) -> bool {
         // A peer that still differs is added again with its next greeting.
-        if self.refused.len() >= Self::REFUSED_MAX {
+        if self.refused.len() >= Self::PEERS_MAX {
             self.refused.clear();
         }
         let mismatch = refused.mismatch.clone();

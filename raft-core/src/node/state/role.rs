@@ -12,7 +12,7 @@
 //! This is Figure 4 of the paper with pre-votes (dissertation §9.6). Only `node/roles.rs` changes the role.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::node::state::fastest_quorum::FastestQuorum;
@@ -21,7 +21,7 @@ use crate::node::state::read_rounds::ReadRounds;
 use crate::node::state::state_digests::StateDigests;
 use crate::types::action::RoleName;
 use crate::types::event::MembershipChange;
-use crate::types::{Incarnation, LogIndex, NodeId, WriteId};
+use crate::types::{LogIndex, NodeId, WriteId};
 
 /// The role of a server, with its volatile state.
 #[derive(Clone, Debug)]
@@ -31,12 +31,7 @@ pub(crate) enum Role {
     /// Asks whether it could win an election, before it increases its term.
     PreCandidate { votes: Votes },
     /// Asks for votes in a new term. `own_vote` is the write that makes its vote for itself durable.
-    Candidate {
-        votes: Votes,
-        own_vote: WriteId,
-        /// The disks of the servers that have granted their votes (`lineage.rs`).
-        disks: BTreeMap<NodeId, Incarnation>,
-    },
+    Candidate { votes: Votes, own_vote: WriteId },
     /// Appends entries, and replicates them.
     Leader(Box<Leader>),
 }

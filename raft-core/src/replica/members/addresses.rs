@@ -131,7 +131,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn may_have_other_peers(&self) -> bool {
-        self.members.addresses.computed_from != Some(self.peer_sources())
+        // The founders of a new cluster are in no configuration yet.
+        self.members.addresses.computed_from != Some(self.peer_sources()) || self.node.is_empty()
     }
 
     fn peer_sources(&self) -> PeerSources {
@@ -147,6 +148,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn peer_ids(&self) -> Vec<NodeId> {
         let mut ids = self.node.configuration().members();
         ids.extend(self.node.leader());
+        ids.extend(self.node.other_founders());
         ids.extend(self.members.addresses.contacts.known.keys());
         if self.is_rejoining() {
             // An empty log names no members.
@@ -165,7 +167,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // The newest `add` competes with the list. A contact may report one that this server's log does not have yet.
         let reported = contact.filter(|it| it.added_at > LogIndex(0)).map(|it| (it.address.as_str(), it.added_at));
-        let logged = self.node.configuration().added_address(id);
+        let proposed = || Some((self.node.founder_address(id)?, LogIndex(0)));
+        let logged = self.node.configuration().added_address(id).or_else(proposed);
         let newest_add = reported.into_iter().chain(logged).max_by_key(|(_, at)| *at);
 
         // Any other contact only counts if neither the list nor the log has an address.
@@ -262,9 +265,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             // A candidate or pre-candidate awaits votes.
             None if self.node.role() != RoleName::Follower => self.node.configuration().members(),
-            // An empty server awaits the greetings of the other initial members.
-            None if self.node.is_empty() => self.node.undiscovered_peers().to_vec(),
-            None => return,
+            None => self.node.awaited_peers(),
         };
         for to in awaited.into_iter().filter(|to| *to != id) {
             let Some(own) = self.contact(id) else { return };

@@ -19,16 +19,16 @@ use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
-use crate::types::NodeId;
 use crate::types::action::RoleName;
 use crate::types::entry::skip::SkipDecision;
 use crate::types::error::{Obstacle, Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
 use crate::types::quorum::Configuration;
+use crate::types::{Incarnation, NodeId};
 
 /// The action that carries out a request.
-enum Plan {
+pub(super) enum Plan {
     /// Changes the members now, and makes the `deferred` change once that is committed.
     Change { change: MembershipChange, deferred: Option<MembershipChange> },
     /// Transfers the leadership to this voter.
@@ -79,18 +79,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::NoCommitInTerm);
         }
         if self.is_settled() { Ok(()) } else { Err(Refusal::ChangeInProgress) }
-    }
-
-    /// Begins to make a voter a learner, even if it has lost its disk.
-    pub(super) fn demote(&mut self, id: NodeId) -> Result<(), Refusal> {
-        let as_learner = |members: &Configuration| {
-            let mut change = without_member(members, id);
-            change.learners.push(id);
-            change
-        };
-        self.node.plan_change(&as_learner(self.node.configuration()))?;
-        self.begin(self.plan_at_once(id, as_learner)?);
-        Ok(())
     }
 
     /// Whether this member is the leader itself, or has responded to it within an election timeout.
@@ -174,7 +162,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Carries out a plan. This ends the current version, so that no copy of the attempt can begin it again.
-    fn begin(&mut self, plan: Plan) {
+    pub(super) fn begin(&mut self, plan: Plan) {
         self.members.changes = self.members.changes.saturating_add(1);
         match plan {
             Plan::Change { change, deferred } => {
@@ -317,7 +305,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Plans a change of server `id` that does not wait for a new voter that is catching up.
     ///
     /// `change` is applied to the current members, for now, and to the members of the pending change, for later.
-    fn plan_at_once(&self, id: NodeId, change: impl Fn(&Configuration) -> MembershipChange) -> Result<Plan, Refusal> {
+    pub(super) fn plan_at_once(
+        &self,
+        id: NodeId,
+        change: impl Fn(&Configuration) -> MembershipChange,
+    ) -> Result<Plan, Refusal> {
         let current = self.node.configuration();
         let deferred = self.pending_change().map(|pending| change(&pending.configuration()));
         let mut future_voters = deferred.iter().flat_map(|change| &change.voters).copied();
@@ -419,7 +411,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else {
             self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(Progress::has_lost_disk)
         };
-        let role = if is_replaced {
+        let role = if is_replaced || current.incarnation(id) == Incarnation::VACANT {
             MemberRole::Replaced
         } else if current.voters().contains(&id) {
             MemberRole::Voter
@@ -456,7 +448,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 }
 
 /// Returns the change to the members of `current` without server `id`.
-fn without_member(current: &Configuration, id: NodeId) -> MembershipChange {
+pub(super) fn without_member(current: &Configuration, id: NodeId) -> MembershipChange {
     let without = |ids: &[NodeId]| ids.iter().copied().filter(|member| *member != id).collect();
     let voters = without(current.voters());
     let learners = without(current.learners());

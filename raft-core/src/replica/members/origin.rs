@@ -38,7 +38,7 @@ pub(super) struct OpenRequest {
 pub(super) enum Owner {
     /// A caller of `Replica::request`.
     Caller(RequestId),
-    /// This server, which asks for its vote at the end of a rejoin.
+    /// This server, which asks for its vote at the end of a rejoin (`protocol_28.rs`).
     Rejoin,
     /// This server, which asks for the leadership.
     PreferredLeader,

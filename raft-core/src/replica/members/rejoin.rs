@@ -4,22 +4,20 @@
 //! repeats one request, "my disk replaces that one", and the leader takes one step for each copy:
 //!
 //! ```text
-//!   old disk, voter ──joint consensus──> old disk, learner ──> new disk, learner ──caught up──> new disk, voter
+//!   voter with the old disk ──> voter with no disk ──> voter with the new disk
 //! ```
 //!
-//! The member keeps its id and its address throughout. The request is valid only while the configuration records the
+//! The vacancy keeps the quorums of consecutive configurations overlapping (`incarnation.rs`), and a learner needs none.
+//! The member keeps its id, its role and its address throughout, so the new disk has nothing to remember. The request is valid only while the configuration records the
 //! disk that it names, and that disk is silent. So neither a late copy nor a server that was turned off for a month can
 //! undo a removal, or displace another replacement.
 //!
 //! A server that was reset names the disk that it has discarded. Any other server takes the name from the leader's
 //! first response. It could be a second machine with the same id, so the leader [confirms](Transport::confirm_address)
-//! that the member's address reaches it. Neither server ever names another disk.
+//! that the member's address reaches it. Neither server ever names another disk, but both name the vacancy
+//! once the leader has reported it.
 //!
-//! Only the server remembers that the member was a voter, and it asks for the last step with an ordinary `Promote`.
-//! It forgets that role if an operator has removed it and added it again. A message that
-//! [introduces a member](crate::Message::introduces_member) does not prove that: it may be a late one for the old disk.
-//! So the server ignores those messages, until the response to one of its own requests names no disk, or until it has
-//! had no response for a long time.
+//! Release 0.4.0 knows no vacancy, so a cluster in which it runs takes another way (`protocol_28.rs`).
 //!
 //! The server passes through these phases. The rejoin ends once it has its former role, or was removed.
 //!
@@ -29,9 +27,7 @@
 //!   a reset, or a restart ────> Resuming ──┘
 //! ```
 
-use super::origin::Owner;
 use super::own::records_own_disk;
-use crate::node::status::MemberRole;
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -39,7 +35,7 @@ use crate::traits::transport::Transport;
 use crate::types::config::FormerMembership;
 use crate::types::error::{Refusal, RejoinDelay};
 use crate::types::event::Event;
-use crate::types::message::cluster_request::{ClusterRequest, Content, OldDisk, RecordedMember};
+use crate::types::message::cluster_request::{Content, OldDisk, RecordedMember};
 use crate::types::notice::Notice;
 use crate::types::version::Versions;
 use crate::types::{Incarnation, LineageId, NodeId};
@@ -48,7 +44,7 @@ use crate::types::{Incarnation, LineageId, NodeId};
 #[derive(Debug, Default)]
 pub(super) struct Rejoin {
     phase: Phase,
-    wait: Wait,
+    pub(super) wait: Wait,
     /// The last reason for a wait that was reported to the operator.
     reported: Option<RejoinDelay>,
 }
@@ -66,8 +62,8 @@ enum Phase {
 
 /// The time since a leader has last accepted a request.
 #[derive(Debug, Default)]
-struct Wait {
-    ticks: u64,
+pub(super) struct Wait {
+    pub(super) ticks: u64,
     /// The last reason that a leader has given in that time.
     reason: RejoinDelay,
 }
@@ -75,6 +71,13 @@ struct Wait {
 impl Rejoin {
     pub(super) fn new(former: Option<FormerMembership>) -> Self {
         Self { phase: former.map_or(Phase::Asking, |former| Phase::Resuming { former }), ..Self::default() }
+    }
+
+    pub(super) const fn former_mut(&mut self) -> Option<&mut FormerMembership> {
+        match &mut self.phase {
+            Phase::Asking => None,
+            Phase::Resuming { former } | Phase::Accepted { former, .. } => Some(former),
+        }
     }
 
     /// Returns the disk that the next request names.
@@ -103,8 +106,8 @@ impl Rejoin {
             Phase::Resuming { former } => (former, 0),
             Phase::Accepted { former, names_from } => (former, names_from),
         };
-        // The stored membership may lack the disk.
-        if !former.disk.is_known() {
+        // The stored membership may lack the disk. And a vacancy has taken the place of the one that it has.
+        if !former.disk.is_known() || disk == Incarnation::VACANT {
             former.disk = disk;
         }
 
@@ -120,7 +123,7 @@ impl Rejoin {
 // The side of the server with the new disk.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the membership to which this server is returning with a new disk. Store it when it changes, and pass it
-    /// to the next start as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart can leave a voter a learner.
+    /// to the next start as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart delays the rejoin.
     #[must_use]
     pub const fn former_membership(&self) -> Option<FormerMembership> {
         match self.members.rejoin.phase {
@@ -145,9 +148,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.is_rejoining() {
             return;
         }
-        let id = self.node.id();
         let is_recorded = self.is_settled() && records_own_disk(self.node.configuration(), &self.node);
-        if is_recorded && (self.member_role(id) == Some(MemberRole::Voter) || !self.awaits_former_vote()) {
+        if is_recorded && !self.is_demoted() {
             return self.end_rejoin(Notice::Rejoined);
         }
 
@@ -158,8 +160,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The request continues while this server catches up, because the response also reveals a removal.
         let request = Content::ReplaceDisk(self.members.rejoin.old_disk(self.node.now(), self.election_timeouts(1)));
         self.send_to_leader(&request);
-        if is_recorded && self.members.requests.iter().all(|open| open.owner != Owner::Rejoin) {
-            self.open_request(Owner::Rejoin, ClusterRequest::Promote { id });
+        if is_recorded {
+            self.request_promotion();
         }
     }
 
@@ -189,25 +191,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Returns whether the node may respond to a message that introduces a member. Its sender would record this disk.
-    pub(super) fn admit_introduction(&mut self) -> bool {
-        // The leader that adds this server may never respond to its requests: it may have another lineage, for example.
-        let expects_response = self.members.rejoin.wait.ticks < self.election_timeouts(PATIENCE_TIMEOUTS);
-        if self.awaits_former_vote() && expects_response {
-            return false;
-        }
-        self.on_added();
-        true
-    }
-
-    /// Forgets the former role, because an operator adds this server, and has chosen its role.
-    fn on_added(&mut self) {
-        if let Phase::Resuming { former } | Phase::Accepted { former, .. } = &mut self.members.rejoin.phase {
-            former.was_voter = false;
-        }
-        self.withdraw_promotion();
-    }
-
     /// Counts a tick of waiting, and reports each new reason for a long wait.
     fn report_rejoin_delay(&mut self) {
         let patience = self.election_timeouts(PATIENCE_TIMEOUTS);
@@ -224,10 +207,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.rejoin = Rejoin::default();
         self.withdraw_promotion();
         self.notice(notice);
-    }
-
-    fn withdraw_promotion(&mut self) {
-        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
     }
 }
 
@@ -254,11 +233,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Ok(member);
         }
 
-        if self.node.may_be_running(id) {
+        let is_vacant = member.disk == Incarnation::VACANT;
+        let must_give_up_vote = has_vote && !is_vacant;
+        if must_give_up_vote {
+            self.ask_for_protocols();
+        }
+        if !is_vacant && self.node.may_be_running(id) {
             return Err(RejoinDelay::OldDiskResponds);
         }
         let named = match old {
-            OldDisk::Discarded(disk) if disk == member.disk => disk,
+            OldDisk::Discarded(disk) if disk == member.disk || is_vacant => disk,
             OldDisk::Discarded(_) => return Err(RejoinDelay::OtherDisk),
             OldDisk::Reported(disk) => {
                 let has_address = !self.has_unverified_address(id) && self.transport.confirm_address(id, new);
@@ -276,16 +260,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if named != member.disk {
             return Ok(member);
         }
-        if has_vote {
+        if must_give_up_vote && !self.node.may_vacate(id, new) {
             self.demote(id)?;
-        } else {
-            self.node.check_no_change()?;
-            self.handle(Event::ReplaceDisk(id, new));
+            return Ok(member);
         }
+        self.node.check_no_change()?;
+        if must_give_up_vote {
+            self.node.check_vacancy(id)?;
+        }
+        self.handle(Event::ReplaceDisk(id, new));
         Ok(member)
     }
 }
 
 /// Election timeouts without an accepted request after which a server reports why it waits, and responds to
 /// introductions: 3 s by default. An ordinary step needs one or two.
-const PATIENCE_TIMEOUTS: u64 = 10;
+pub(super) const PATIENCE_TIMEOUTS: u64 = 10;

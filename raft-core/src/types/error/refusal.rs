@@ -34,8 +34,8 @@ pub enum Refusal {
     /// Another membership change has not finished. Only one runs at a time.
     #[error("another membership change is in progress: retry when it is committed")]
     ChangeInProgress,
-    /// The leader has not yet committed an entry of its term, or the entry that gives a new cluster its lineage. Until
-    /// then, it cannot be sure which configuration is committed.
+    /// The leader has not yet committed an entry of its term. Until then, it cannot be sure which configuration is
+    /// committed.
     #[error("the new leader has not committed an entry yet: retry")]
     NoCommitInTerm,
     /// The requested configuration has no voter.
@@ -231,6 +231,15 @@ pub enum Refusal {
         /// The other one.
         other: NodeId,
     },
+    /// The only voter lists no other server, so after losing its disk it would found a second cluster (fault M12).
+    #[error(
+        "server {id} lists only itself, so it would found a second cluster if it ever lost its disk: restart it with the \
+         option join (--join) or with a list that names the other servers, and then retry"
+    )]
+    FoundsAlone {
+        /// The only voter.
+        id: NodeId,
+    },
 }
 
 impl Refusal {
@@ -283,7 +292,8 @@ impl Refusal {
             | Self::QuotaExceeded { .. }
             | Self::InactiveVersion { .. }
             | Self::UnsupportedVersion { .. }
-            | Self::UpgradeDiffers { .. } => false,
+            | Self::UpgradeDiffers { .. }
+            | Self::FoundsAlone { .. } => false,
         }
     }
 }

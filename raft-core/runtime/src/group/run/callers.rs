@@ -16,6 +16,7 @@ use raft_core::replica::RequestId;
 use raft_core::{Bytes, LogIndex};
 use slab::Slab;
 
+use super::inits::UnbegunInit;
 use crate::error::{Error, Rejection};
 use crate::inbox::{ConfirmedState, Queues, STALL_MAX, Waiting};
 
@@ -30,7 +31,9 @@ pub(super) struct Callers {
     refused: Vec<Waiting<ConfirmedState>>,
     /// The callers of `Raft::snapshot`, each with the entry that its snapshot must cover.
     pub(super) snapshots: Vec<(LogIndex, Waiting<()>)>,
-    /// The callers of `Raft::init` that wait until all servers have the first entries.
+    /// The callers of `Raft::init` that wait for the reports of the other servers.
+    pub(super) unbegun_inits: Vec<UnbegunInit>,
+    /// The callers of `Raft::init` that wait until their cluster runs.
     pub(super) inits: Vec<Waiting<()>>,
     /// Whether the initial state was submitted. After a failure, the next tick resets this.
     has_submitted_initial_state: bool,
@@ -67,6 +70,7 @@ impl Callers {
             unconfirmed: Vec::new(),
             refused: Vec::new(),
             snapshots: Vec::new(),
+            unbegun_inits: Vec::new(),
             inits: Vec::new(),
             has_submitted_initial_state: false,
             last_progress: now,
@@ -147,6 +151,7 @@ impl Callers {
     /// Fails all callers at the end of a run.
     pub(super) fn fail_all(&mut self, error: &Error) {
         self.fail_snapshots(error);
+        self.unbegun_inits.drain(..).for_each(|init| init.caller.finish(Err(error.clone())));
         self.inits.drain(..).for_each(|caller| caller.finish(Err(Error::OutcomeUnknown)));
         for caller in take(&mut self.requests).drain() {
             // The replica has not replied, so a write or a change may still take effect.

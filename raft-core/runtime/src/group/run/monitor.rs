@@ -24,10 +24,10 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(host: HostKind) -> Self {
+    pub(super) fn new(host: HostKind, location: Option<String>) -> Self {
         Self {
             host,
-            notices: NoticeLog::default(),
+            notices: NoticeLog::new(location),
             votes: VoteLog::default(),
             commit_timer: CommitTimer::default(),
             led_term: Term(0),

@@ -18,21 +18,32 @@ pub(super) struct NoticeLog {
     logged: BTreeMap<Option<NodeId>, BTreeSet<String>>,
     /// The last notice about the members. When a leader records the ids of their disks, the text stays the same.
     members: String,
+    /// Where the storage keeps its data.
+    location: Option<String>,
 }
 
 impl NoticeLog {
+    pub(super) fn new(location: Option<String>) -> Self {
+        Self { location, ..Self::default() }
+    }
+
     /// Logs a notice at the level of its severity, unless it is a repetition.
     pub(super) fn push(&mut self, notice: &Notice, host: HostKind) {
         let is_new = self.record(notice);
         if !is_new {
             return;
         }
+        // An operator who expected existing data needs to see where the server has looked for it.
+        let place = match (notice, &self.location) {
+            (Notice::ClusterFounded, Some(location)) => format!(" in {location}"),
+            _ => String::new(),
+        };
         match notice.severity() {
             Severity::Error => error!("{notice}"),
             Severity::Warning => warn!("{notice}"),
             // Thousands of groups would flood the log, so their host logs a summary instead.
-            Severity::Info if host == HostKind::ManyGroups => debug!("{notice}"),
-            Severity::Info => info!("{notice}"),
+            Severity::Info if host == HostKind::ManyGroups => debug!("{notice}{place}"),
+            Severity::Info => info!("{notice}{place}"),
         }
     }
 

@@ -54,6 +54,8 @@ impl Group {
             address: host.address().map(String::from),
             // The storage of each group records whether it has joined.
             join: false,
+            // After the loss of a disk, the application calls `open`.
+            joins_after_loss: true,
             preferred_leader: self.preferred_leader.or(host.options.preferred_leader),
             initial_version: self.initial_version.or(host.options.initial_version),
             ..host.options.clone()

@@ -1,0 +1,74 @@
+//! Keeps a server that has started from an old copy of its disk from outvoting one that still has the data (fault D10).
+//!
+//! A restored virtual machine has the right incarnation, but has forgotten entries that it had acknowledged. Together
+//! with a server that never had those entries, it could elect a leader that lacks them.
+//!
+//! So each greeting names the last entry that its sender knows to be committed. Every leader must have that entry
+//! (§5.4.3), so a server neither campaigns nor votes for a log that is less up-to-date (§5.4.1). In a cluster whose
+//! disks forget nothing, that only rules out candidates who would have lost anyway. After a start, a server first waits
+//! for the greetings of the other voters, but no longer than an election timeout.
+//!
+//! The entry is only kept in memory, and isn't passed on. If its last copy is gone for good, an operator can give it up
+//! by restarting the remaining servers.
+//!
+//! # Limits
+//!
+//! This doesn't help if no reachable server knows that the entry is committed.
+
+use crate::node::Node;
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::notice::Notice;
+use crate::types::{LogIndex, NodeId, Term};
+
+impl<S: Storage> Node<S> {
+    /// Returns the term and the index of the last committed entry, or zeros if the storage can't be read.
+    pub(in crate::node) fn last_committed(&self) -> (Term, LogIndex) {
+        let index = self.log.commit_index();
+        self.log.term(&self.storage, index).map(|term| (term, index)).unwrap_or_default()
+    }
+
+    /// Records the last committed entry of a peer with this server's lineage. Ends a campaign that it rules out.
+    pub(in crate::node) fn on_committed_elsewhere(&mut self, peer: NodeId, entry: (Term, LogIndex)) {
+        self.peers.record_committed(peer, entry);
+        if matches!(self.role, Role::PreCandidate { .. } | Role::Candidate { .. }) && self.lacks_committed_entry() {
+            self.become_follower(self.current_term, None);
+        }
+    }
+
+    /// Whether a log that ends with this entry lacks one that a peer has reported as committed.
+    pub(in crate::node) fn is_known_to_lag(&self, last_log_term: Term, last_log_index: LogIndex) -> bool {
+        self.peers.committed().is_some_and(|(_, entry)| (last_log_term, last_log_index) < entry)
+    }
+
+    /// Whether this server's own log lacks such an entry.
+    pub(in crate::node) fn lacks_committed_entry(&self) -> bool {
+        self.is_known_to_lag(self.log.last().term, self.log.last().index)
+    }
+
+    /// Tells the operator once why a server with data doesn't campaign although it has had no leader for a while.
+    pub(in crate::node) fn report_missing_entry(&mut self) {
+        let is_due = self.election_elapsed == self.config.election_timeout_ticks.saturating_mul(PATIENCE_TIMEOUTS);
+        if let Some((peer, (_, index))) = self.peers.committed()
+            && is_due
+            && !self.is_empty()
+            && self.lacks_committed_entry()
+        {
+            self.notify(Notice::CommittedEntryAwaited { peer, index });
+        }
+    }
+
+    /// Whether this server has just started, and still waits for the greeting of another voter.
+    pub(in crate::node) fn awaits_greetings(&self) -> bool {
+        if self.now >= self.peers.start_wait_end() || self.leader().is_some() {
+            return false;
+        }
+        let current = self.configurations.current();
+        let mut voters = current.voters().iter().chain(current.voters_outgoing());
+        voters.any(|id| *id != self.config.id && !self.peers.has_greeted(*id))
+    }
+}
+
+/// The election timeouts without a leader after which a server reports that it lacks a committed entry: 3 s by default.
+/// A server that merely lags has a new leader long before that.
+const PATIENCE_TIMEOUTS: u32 = 10;

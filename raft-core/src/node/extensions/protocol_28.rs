@@ -1,0 +1,99 @@
+//! Greets servers of release 0.4.0, which speak protocol 28, and tells which protocol a peer speaks.
+//!
+//! A server of 0.4.0 can't decode a [`Greeting`], and a transport that a user has written has no handshake that would
+//! reveal its release. So an exchange opens with a greeting in the old shape. It carries a mark in a field that 0.4.0
+//! ignores, and the response shows the receiver's protocol:
+//!
+//! ```text
+//!   marked Greeting28 ──> protocol 28 ──> Greeting28 in response
+//!   marked Greeting28 ──> protocol 29 ──> Greeting ──> this server ──> Greeting in response
+//! ```
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+
+use crate::node::Node;
+use crate::traits::storage::Storage;
+use crate::types::action::Action;
+use crate::types::error::Fault;
+use crate::types::founding::InitRefusal;
+use crate::types::message::{Body, Greeting, Greeting28, Message};
+use crate::types::{Incarnation, NodeId, Term};
+
+/// The peers whose last greeting has shown that they speak protocol 29, with the disk that has sent it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerProtocols(BTreeMap<NodeId, Incarnation>);
+
+impl PeerProtocols {
+    pub(crate) fn speaks_29(&self, peer: NodeId) -> bool {
+        self.0.contains_key(&peer)
+    }
+
+    /// Records the protocol in which a greeting was sent.
+    pub(in crate::node) fn record(&mut self, greeting: &Message) {
+        if matches!(greeting.body, Body::Greeting28(_)) && greeting.settings != SPEAKS_29 {
+            self.0.remove(&greeting.from);
+        } else if self.0.len() < PEERS_MAX || self.speaks_29(greeting.from) {
+            self.0.insert(greeting.from, greeting.from_incarnation);
+        }
+    }
+}
+
+impl<S: Storage> Node<S> {
+    /// Returns the message that begins an exchange of greetings.
+    pub(crate) fn opening_greeting(&self, to: NodeId) -> Message {
+        Message { settings: SPEAKS_29, ..self.greeting_28(to, false) }
+    }
+
+    /// Whether a peer is known to speak protocol 29.
+    pub(crate) fn speaks_29(&self, peer: NodeId) -> bool {
+        peer == self.config.id || self.protocols.speaks_29(peer)
+    }
+
+    /// Whether all members understand a vacant seat, including the disk `new` that is to take the seat of `member`.
+    pub(crate) fn may_vacate(&self, member: NodeId, new: Incarnation) -> bool {
+        self.protocols.0.get(&member) == Some(&new)
+            && self.configurations.current().members().into_iter().all(|id| self.speaks_29(id))
+    }
+
+    /// Handles a greeting in the old shape. A marked one only opens the exchange, and a complete one follows.
+    pub(in crate::node) fn on_greeting_28(&mut self, message: &Message, old: &Greeting28) -> Result<(), Fault> {
+        if message.settings == SPEAKS_29 {
+            return Ok(());
+        }
+        let from = message.from;
+        let greeting = Greeting {
+            is_response: old.is_response,
+            is_empty: old.is_empty,
+            receiver: old.receiver,
+            settings: old.settings.clone(),
+            committed: Default::default(),
+            report: Err(if old.is_empty { InitRefusal::OlderRelease(from) } else { InitRefusal::NotEmpty(from) }),
+            proposal: None,
+        };
+        self.on_greeting(message, &greeting)
+    }
+
+    /// Responds to a greeting in the old shape, in the protocol of its sender.
+    pub(in crate::node) fn answer_greeting_28(&mut self, message: &Message) {
+        if message.settings == SPEAKS_29 {
+            self.send_greeting(message.from, false);
+        } else {
+            self.actions.push(Action::Send(self.greeting_28(message.from, true)));
+        }
+    }
+
+    fn greeting_28(&self, to: NodeId, is_response: bool) -> Message {
+        let Greeting { is_empty, receiver, settings, .. } = self.greeting(to, is_response);
+        let initial_members = self.initial_members().map(|members| members.voters().to_vec()).unwrap_or_default();
+        let greeting = Greeting28 { is_response, is_empty, initial_members, receiver, settings };
+        self.message(to, Term(0), Body::Greeting28(Box::new(greeting)))
+    }
+}
+
+/// The mark of an opening greeting. It takes the place of the settings' digest, which a greeting doesn't need because
+/// it has the settings themselves.
+const SPEAKS_29: u64 = 29;
+
+/// Peers with ever new ids must not fill the memory. A cluster has far fewer members.
+const PEERS_MAX: usize = 256;

@@ -1,0 +1,99 @@
+//! The parts of a rejoin and of a membership request that only a cluster with servers of release 0.4.0 needs.
+//!
+//! That release doesn't understand a vacant seat (`rejoin.rs`). Unless all members and the new disk speak protocol 29, a
+//! voter therefore gets its new disk as a learner:
+//!
+//! ```text
+//!   old disk, voter ──joint consensus──> old disk, learner ──> new disk, learner ──caught up──> new disk, voter
+//! ```
+//!
+//! Only the server remembers that the member was a voter, and it asks for the last step with an ordinary `Promote`.
+//! It forgets that role if an operator has removed it and added it again. A message that
+//! [introduces a member](crate::Message::introduces_member) does not prove that: it may be a late one for the old disk.
+//! So the server ignores those messages, until the response to one of its own requests names no disk, or until it has
+//! had no response for a long time.
+
+use super::leader::without_member;
+use super::origin::Owner;
+use super::rejoin::PATIENCE_TIMEOUTS;
+use crate::node::status::MemberRole;
+use crate::replica::Replica;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::NodeId;
+use crate::types::error::Refusal;
+use crate::types::message::cluster_request::{ClusterRequest, Response, Verdict};
+use crate::types::quorum::Configuration;
+
+// The side of the server with the new disk.
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Whether this server was a voter before its rejoin, and isn't one now.
+    pub(super) fn is_demoted(&self) -> bool {
+        self.awaits_former_vote() && self.member_role(self.node.id()) != Some(MemberRole::Voter)
+    }
+
+    /// Asks for this server's vote, unless that request is open.
+    pub(super) fn request_promotion(&mut self) {
+        if self.members.requests.iter().all(|open| open.owner != Owner::Rejoin) {
+            self.open_request(Owner::Rejoin, ClusterRequest::Promote { id: self.node.id() });
+        }
+    }
+
+    pub(super) fn withdraw_promotion(&mut self) {
+        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
+    }
+
+    /// Returns whether the node may respond to a message that introduces a member. Its sender would record this disk.
+    pub(super) fn admit_introduction(&mut self) -> bool {
+        // The leader that adds this server may never respond to its requests: it may have another lineage, for example.
+        let expects_response = self.members.rejoin.wait.ticks < self.election_timeouts(PATIENCE_TIMEOUTS);
+        if self.awaits_former_vote() && expects_response {
+            return false;
+        }
+        self.on_added();
+        true
+    }
+
+    /// Forgets the former role, because an operator adds this server, and has chosen its role.
+    pub(super) fn on_added(&mut self) {
+        if let Some(former) = self.members.rejoin.former_mut() {
+            former.was_voter = false;
+        }
+        self.withdraw_promotion();
+    }
+}
+
+// The side of the leader.
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Greets all members, whose responses show their protocols. A server that was rolled back to 0.4.0 doesn't greet
+    /// by itself.
+    pub(super) fn ask_for_protocols(&mut self) {
+        let id = self.node.id();
+        for member in self.node.configuration().members().into_iter().filter(|member| *member != id) {
+            self.send(self.node.opening_greeting(member));
+        }
+    }
+
+    /// Begins to make a voter a learner, even if it has lost its disk.
+    pub(super) fn demote(&mut self, id: NodeId) -> Result<(), Refusal> {
+        let as_learner = |members: &Configuration| {
+            let mut change = without_member(members, id);
+            change.learners.push(id);
+            change
+        };
+        self.node.plan_change(&as_learner(self.node.configuration()))?;
+        self.begin(self.plan_at_once(id, as_learner)?);
+        Ok(())
+    }
+
+    /// Replaces a refusal that the origin of a request may not be able to decode by one that lets it ask again. By then,
+    /// its greeting has shown its protocol.
+    pub(super) fn in_protocol_of(&mut self, origin: NodeId, response: Response) -> Response {
+        if !matches!(response.verdict, Verdict::Refused(Refusal::FoundsAlone { .. })) || self.node.speaks_29(origin) {
+            return response;
+        }
+        self.send(self.node.opening_greeting(origin));
+        Response { verdict: Verdict::Refused(Refusal::ChangeInProgress), ..response }
+    }
+}
