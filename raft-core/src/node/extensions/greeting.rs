@@ -128,6 +128,7 @@ impl<S: Storage> Node<S> {
             let lifetime = self.config.election_timeout_ticks.into();
             let mut founders = self.other_founders();
             founders.retain(|id| self.peers.report(*id, self.now, lifetime).is_none());
+            founders.extend(self.ungreeted_in_list());
             return founders;
         }
         // An idle leader calls this for each heartbeat, so it must not allocate unless a member is missing.

@@ -69,6 +69,10 @@ impl<S: Storage> Node<S> {
             // The leader that this server may have belongs to another log.
             self.become_follower(self.current_term, None);
             self.enter_lineage(message.lineage);
+            // An old copy of a server that was waiting to join only finds out now that it has a cluster to ask.
+            if self.has_joined {
+                self.peers.renew_start_wait(self.now);
+            }
         }
         Ok(())
     }

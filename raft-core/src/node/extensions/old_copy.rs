@@ -15,6 +15,8 @@
 //!
 //! This doesn't help if no reachable server knows that the entry is committed.
 
+use alloc::vec::Vec;
+
 use crate::node::Node;
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
@@ -65,7 +67,22 @@ impl<S: Storage> Node<S> {
         }
         let current = self.configurations.current();
         let mut voters = current.voters().iter().chain(current.voters_outgoing());
-        voters.any(|id| *id != self.config.id && !self.peers.has_greeted(*id))
+        voters.any(|id| *id != self.config.id && !self.peers.has_greeted(*id)) || !self.ungreeted_in_list().is_empty()
+    }
+
+    /// Returns the listed servers whose greetings an empty server still waits for, once a cluster has contacted it. It
+    /// may be an old copy of a voter, and has no configuration that would name the others.
+    pub(crate) fn ungreeted_in_list(&self) -> Vec<NodeId> {
+        let is_waiting = self.is_empty() && self.has_joined && self.lineage.is_known();
+        if !is_waiting || self.now >= self.peers.start_wait_end() {
+            return Vec::new();
+        }
+        self.config
+            .addresses
+            .keys()
+            .copied()
+            .filter(|id| *id != self.config.id && !self.peers.has_greeted(*id))
+            .collect()
     }
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct KnownPeers {
     committed: Option<(NodeId, (Term, LogIndex))>,
     /// The tick at which a server that has just started stops waiting for the greetings of the other voters.
     start_wait_end: u64,
+    /// The length of that wait.
+    start_wait_ticks: u32,
     /// The tick from which an initial member that hasn't responded counts as absent.
     discovery_end: u64,
     /// Whether a peer with data was reported.
@@ -56,6 +58,7 @@ impl KnownPeers {
             reports: BTreeMap::new(),
             committed: None,
             start_wait_end: start_wait_ticks.into(),
+            start_wait_ticks,
             discovery_end: discovery_ticks.into(),
             has_found_cluster: false,
             has_found_closed_peer: false,
@@ -108,8 +111,14 @@ impl KnownPeers {
         self.start_wait_end
     }
 
+    /// Lets that wait begin at `now`, unless it was ended for good.
+    pub(crate) fn renew_start_wait(&mut self, now: u64) {
+        self.start_wait_end = now.saturating_add(self.start_wait_ticks.into());
+    }
+
     pub(crate) const fn end_start_wait(&mut self) {
         self.start_wait_end = 0;
+        self.start_wait_ticks = 0;
     }
 
     /// Lets the discovery end `ticks` from now.
