@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The main danger is that a group is created twice. Servers with empty storages *greet* the other initial members, and
-//! create the group if none has data. If the data is only out of sight, they begin a second *lineage*: an unrelated log
+//! create the group if all are empty. If other members have the data, that begins a second *lineage*: an unrelated log
 //! under the same group id (fault M12). Three rules prevent that:
 //!
 //! 1. Only a *create* gives a replica initial members. One that is merely opened waits to be added, and no message

@@ -9,9 +9,9 @@ use crate::wire::handshake::HandshakeRefusal;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
 impl Client {
-    /// Creates the cluster of servers that were all started to [join](crate::RaftOptions::join), and waits until all of
-    /// them have its first entries. Returns `false` if the cluster exists already, so it is safe to repeat. Requires an
-    /// [`operator`](Self::operator).
+    /// Creates a cluster of the listed servers, and waits until all of them have its first entries. Only servers that
+    /// were started to [join](crate::RaftOptions::join) need this. Returns `false` if the cluster exists already, so it
+    /// is safe to repeat. Requires an [`operator`](Self::operator).
     ///
     /// The members are the [list of the servers](crate::RaftOptions::members), not that of this client.
     ///
