@@ -175,9 +175,21 @@ impl Incarnation {
     /// Stands for a disk that is not recorded yet, or for a storage without incarnations.
     pub const UNKNOWN: Self = Self(0);
 
-    /// Stands for no disk at all, while a voter that has lost its disk gets a new one. A voter with this incarnation
-    /// counts towards the size of a quorum, but no process can vote as it.
-    pub const VACANT: Self = Self(u64::MAX);
+    /// The bits that are set in a vacancy. A random incarnation has all of them once in 10¹² disks.
+    const VACANCY_BITS: u64 = u64::MAX << 24;
+
+    /// Returns the vacancy that this disk leaves, while its voter gets a new one. The voter still counts towards the size
+    /// of a quorum, but no process can vote as it. The low bits tell the vacancies of different disks apart.
+    #[must_use]
+    pub const fn vacated(self) -> Self {
+        Self(self.0 | Self::VACANCY_BITS)
+    }
+
+    /// Whether this is no disk, but [the vacancy that one has left](Self::vacated).
+    #[must_use]
+    pub const fn is_vacant(self) -> bool {
+        self.0 == self.vacated().0
+    }
 
     /// Whether this is not [`UNKNOWN`](Self::UNKNOWN).
     #[must_use]

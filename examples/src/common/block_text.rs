@@ -39,7 +39,8 @@ impl Content {
             },
             2 => Configuration::from_bytes(payload).map(|members| {
                 // The leader records the disk of each member that responds, so several blocks may list the same members.
-                let disks = members.members().into_iter().filter(|id| members.incarnation(*id).is_known()).count();
+                let disks = members.members().into_iter().map(|id| members.incarnation(id));
+                let disks = disks.filter(|disk| disk.is_known() && !disk.is_vacant()).count();
                 format!("members {members} (disk ids of {disks})")
             }),
             3 => StateDigest::from_bytes(payload).map(|digest| {

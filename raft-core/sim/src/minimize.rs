@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::plan::{ClusterShape, FaultTarget, InjectedFault, RunPlan, ScheduledFault, ServerLimits};
+use crate::plan::{ClusterShape, FaultTarget, FirstStart, InjectedFault, RunPlan, ScheduledFault, ServerLimits};
 use crate::time::Time;
 
 /// The progress of [`minimize`].
@@ -171,8 +171,9 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     }
 }
 
-const SIMPLIFICATIONS: [fn(&mut ClusterShape); 30] = [
-    |shape| shape.begins_with_init = false,
+const SIMPLIFICATIONS: [fn(&mut ClusterShape); 31] = [
+    |shape| shape.first_start = FirstStart::Ordinary,
+    |shape| (shape.begins_with_init, shape.first_start) = (false, FirstStart::Ordinary),
     |shape| shape.has_moves = false,
     |shape| shape.hosting = None,
     |shape| shape.hosting.iter_mut().for_each(|hosting| hosting.groups = 1),

@@ -31,6 +31,8 @@
 //! * `world.rs`: traffic
 //! * `world/clocks.rs`: timers fire
 //! * `world/damage.rs`, `world/recovery.rs`: recovery
+//! * `world/first_start.rs`: founding
+//! * `world/foreign_leader.rs`: two histories
 //! * `world/group.rs`: deleting; preferred leader; routing; starts
 //! * `world/healing.rs`: healing; linearizable; readiness; settled
 //! * `world/hung.rs`: handover
@@ -42,6 +44,7 @@
 //! * `world/old_machine.rs`: old machine
 //! * `world/operator.rs`: done is done; readiness; settled
 //! * `world/process.rs`: addresses; starts
+//! * `world/protocol_28.rs`: protocol 28
 //! * `world/quota.rs`: quota
 //! * `world/releases.rs`: versions
 //! * `world/requests.rs`: done is done; members stay; old machine; versions
@@ -57,7 +60,7 @@
 //!
 //! | | invariant | check |
 //! |---|---|---|
-//! | 1 | election safety | A term has one leader, which was elected by the durable votes of a quorum. Where a disk is recorded, only its vote counts. |
+//! | 1 | election safety | A term has one leader, which was elected by the durable votes of a quorum. Only the vote of a recorded disk counts. |
 //! | 2 | one vote per term | A server has one durable vote per term, and sends it only when it is durable. |
 //! | 3 | monotonic state | Term, commit index and applied index never decrease while a server runs. After a restart the server has everything that was durable. |
 //! | 4 | leader append-only | A leader removes no entries, and appends only entries of its own term. |
@@ -66,14 +69,14 @@
 //! | 7 | leader completeness | A new leader has all entries that were committed in earlier terms. |
 //! | 8 | commit evidence | When an entry is first committed, a quorum has it on disk. A leader commits by counting only entries of its own term. |
 //! | 9 | order | snapshot <= applied <= commit <= last; match < next; no committed entry is removed. |
-//! | 10 | configurations | A log has at most one uncommitted configuration. Consecutive configurations have overlapping quorums. |
+//! | 10 | configurations | A log has at most one uncommitted configuration. Consecutive configurations have overlapping quorums. A leader appends one only after a commit in its term. |
 //! | 11 | durable responses | A response to a client names a committed entry that is on disk. |
 //! | 12 | equal states | Servers have equal state digests at every 64th entry and in snapshots, and equal states at the end. A server whose state differs from the majority's, or whose replay differs from a recorded digest, stops. No server answers during a dispute. |
 //! | 13, 14 | exactly once, linearizable | The workload checks these (`take_applied`). |
 //! | 15 | budgets | Queues and uncommitted entries stay within their limits. A server without free space appends no commands. The state exceeds its quota by at most a 32nd per start of a server (`world/quota.rs`). |
 //! | 16 | nothing is sent too early | Terms, votes, acknowledgements and responses leave a server only when they are durable. |
 //! | 17 | recovery | When all faults have ended, the servers become equal and idle (`settled`). |
-//! | 18 | one lineage | A message from another lineage changes no server with data. An empty server that has reached one with data creates no cluster. |
+//! | 18 | one lineage | A message from another lineage changes no server with data. No server with an empty log is elected. |
 //! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
 //! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
 //! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock of a leader. When all faults have ended, timers fire. |
@@ -86,6 +89,7 @@
 //! | 28 | addresses | A server uses the newer of an edit of its list and an add. A restart alone changes no address. |
 //! | 29 | old machine | The old machine of a replaced server never leads or answers for the leader, changes nothing that a leader knows about the member, and learns of its replacement, but only while the new server responds. No member takes itself for replaced. |
 //! | 30 | requests end | While the cluster is healthy, every request gets an outcome in bounded time. A cancel or a halt answers its requests at once (`world/liveness.rs`). |
+//! | 31 | founding | A disk makes one promise. The first entry has all listed servers, whose disks have durably promised it. A founder that lists only itself stays the only voter. |
 //!
 //! Three cases are not violations. A server whose disk was replaced (`wiped`) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
@@ -116,8 +120,8 @@ use raft_core::machine::Position;
 use raft_core::message::Body;
 use raft_core::replica::{Outcome, Reply, RequestId};
 use raft_core::status::RoleName;
-use raft_core::storage::Incarnation;
-use raft_core::{LogIndex, Message, Node, NodeId, Replica, StateMachine, Storage, Term, Transport};
+use raft_core::storage::{HardState, Incarnation};
+use raft_core::{Configuration, LogIndex, Message, Node, NodeId, Replica, StateMachine, Storage, Term, Transport};
 
 use crate::plan::ServerLimits;
 use crate::report::Failure;
@@ -277,7 +281,6 @@ impl Oracle {
         if let Some(server) = self.servers.get_mut(&server) {
             server.view = None;
             server.reads.clear();
-            server.forget_messages();
             server.tap.borrow_mut().state = states::OwnState::default();
         }
     }
@@ -291,7 +294,8 @@ impl Oracle {
 
     /// Records that a stopped server has exchanged its disk for one that it had before.
     pub(crate) fn disk_returned(&mut self, id: NodeId, disk: Incarnation) {
-        let lost = self.lost_disks.iter_mut().find(|(owner, lost)| *owner == id && lost.incarnation == disk);
+        // A disk that was restored from a copy is listed twice.
+        let lost = self.lost_disks.iter_mut().rfind(|(owner, lost)| *owner == id && lost.incarnation == disk);
         if let Some(((_, lost), server)) = lost.zip(self.servers.get_mut(&id)) {
             std::mem::swap(lost, server);
         }
@@ -318,6 +322,43 @@ impl Oracle {
     /// Returns the batches that a server has begun to apply since the last call.
     pub(crate) fn take_batches(&mut self, server: NodeId) -> Vec<AppliedBatch> {
         self.servers.get(&server).map_or_else(Vec::new, |server| std::mem::take(&mut server.tap.borrow_mut().batches))
+    }
+
+    /// Records that the disk of a stopped server was written without its tap, so that the next start reads it afresh.
+    pub(crate) fn changed_offline(&mut self, id: NodeId) {
+        if let Some(server) = self.servers.get_mut(&id) {
+            server.is_known = false;
+        }
+    }
+
+    /// Forgets all entries and votes, because the operator has wiped every server before anything was committed.
+    pub(crate) fn forget_past(&mut self) {
+        self.past = ClusterPast::default();
+        self.lost_disks.clear();
+    }
+
+    /// Returns the last hard state that a server has written, and the last one that is durable.
+    pub(crate) fn hard_states(&self, id: NodeId) -> Option<(HardState, HardState)> {
+        let tap = self.servers.get(&id)?.tap.borrow();
+        Some((tap.live.hard_state, tap.durable.hard_state))
+    }
+
+    /// Whether the disk of a server has an entry or a snapshot.
+    pub(crate) fn has_log(&self, id: NodeId) -> bool {
+        self.servers.get(&id).is_some_and(|server| server.tap.borrow().durable.log.last() > LogIndex(0))
+    }
+
+    /// Whether the newest configuration of any server has `id` as a learner, or is taking its vote away.
+    pub(crate) fn has_log_without_voter(&self, id: NodeId) -> bool {
+        let lacks_vote = |held: &Configuration| held.is_member(id) && !held.voters().contains(&id);
+        self.servers
+            .values()
+            .any(|server| server.tap.borrow().configurations.back().is_some_and(|(_, it)| lacks_vote(it)))
+    }
+
+    /// Whether the operator has begun a new lineage.
+    pub(crate) const fn has_recovered(&self) -> bool {
+        !self.recoveries.is_empty()
     }
 
     /// Returns the highest committed index.

@@ -11,6 +11,7 @@ mod applications;
 mod calm;
 mod draw;
 mod fault;
+mod first_start;
 pub(crate) mod hosting;
 mod incidents;
 mod scenarios;
@@ -20,7 +21,7 @@ mod steady;
 pub(crate) use fault::FaultCategory;
 pub use fault::{FaultTarget, InjectedFault};
 pub(crate) use hosting::Hosting;
-pub use shape::{ClusterShape, NetworkProfile};
+pub use shape::{ClusterShape, FirstStart, NetworkProfile};
 pub(crate) use shape::{DiskProfile, ServerLimits, SteadyLoad};
 
 /// Everything that a run depends on.

@@ -61,8 +61,8 @@ pub enum InitRefusal {
     OtherList(NodeId),
     /// All listed servers respond and are empty, but this one has the lineage id of another cluster.
     #[error(
-        "all listed servers are empty, but server {0} has found a cluster before: start that cluster's other members, or \
-         if it is gone for good, delete the directories of all listed servers"
+        "all listed servers are empty, but a cluster has contacted server {0} before: start that cluster's other members, \
+         or if it is gone for good, delete the directories of all listed servers"
     )]
     OtherLineage(NodeId),
     /// All listed servers respond and are empty, but this one has promised to found a cluster with other disks or

@@ -188,11 +188,16 @@ fn majority_value<V: Ord + Copy>(voters: &[NodeId], floor: V, value: impl Fn(Nod
     }
 }
 
-/// For example `1,2,3, outgoing 1,2, learners 4`.
+/// For example `1,2,3, outgoing 1,2, learners 4`, or `1,2,3, vacant 3` while a voter gets a new disk.
 impl fmt::Display for Configuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, ids) in [("", &self.voters), (", outgoing ", &self.voters_outgoing), (", learners ", &self.learners)]
-        {
+        let vacant = self.members().into_iter().filter(|id| self.incarnation(*id).is_vacant()).collect();
+        for (name, ids) in [
+            ("", &self.voters),
+            (", outgoing ", &self.voters_outgoing),
+            (", learners ", &self.learners),
+            (", vacant ", &vacant),
+        ] {
             for (at, id) in ids.iter().enumerate() {
                 let prefix = if at == 0 { name } else { "," };
                 write!(f, "{prefix}{id}")?;

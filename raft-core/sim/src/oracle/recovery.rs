@@ -6,26 +6,21 @@
 //! that concern a single server. A server *has data* if its disk has had a write that was acknowledged to a client.
 
 use raft_core::error::StorageError;
-use raft_core::{Configuration, LogIndex, NodeId, Storage};
+use raft_core::{LogIndex, NodeId, Storage};
 
 use super::past::{ClusterPast, check};
 use super::shadow::{EntryMark, ShadowState};
 use super::{NodeView, ObservedServer, Oracle};
 use crate::report::Failure;
 
-/// The number of a lineage that wiped servers have begun. The other lineages count from 0, and never reach it.
-const WIPED_LINEAGE: u32 = u32::MAX;
-
 /// Where a server's data comes from.
 #[derive(Debug, Default)]
 pub(super) struct DiskHistory {
     pub(super) is_outsider: bool,
-    /// The lineage of an outsider. `None` for one that began with an empty disk, until it leads.
+    /// The lineage of an outsider. `None` for one that began with an empty disk.
     lineage: Option<u32>,
     /// The newest acknowledged write that this disk has had.
     acknowledged: Option<(LogIndex, EntryMark)>,
-    /// Whether the process has received a message from a server with acknowledged writes.
-    has_reached_data: bool,
     /// The sender of the current input, if it belongs to another lineage, and the last entry before that input.
     foreign_input: Option<(NodeId, LogIndex)>,
 }
@@ -67,11 +62,9 @@ impl Oracle {
     /// Records the origin of a message, for the checks after the input. Call this before the server handles it.
     pub(crate) fn delivered(&mut self, from: NodeId, to: NodeId) {
         let Some(sender) = self.servers.get(&from) else { return };
-        let has_data = sender.disk_history.acknowledged.is_some();
         let lineage = self.lineage_of(sender);
         let own = self.servers.get(&to).and_then(|receiver| self.lineage_of(receiver));
         let Some(receiver) = self.servers.get_mut(&to) else { return };
-        receiver.disk_history.has_reached_data |= has_data;
         let is_foreign = lineage.zip(own).is_some_and(|(lineage, own)| lineage != own);
         // A server without data loses nothing if it joins another lineage.
         if is_foreign && receiver.disk_history.acknowledged.is_some() {
@@ -107,11 +100,6 @@ impl ObservedServer {
         }
     }
 
-    /// Forgets that the server has reached one with data, because a crash may undo the effects of received messages.
-    pub(super) const fn forget_messages(&mut self) {
-        self.disk_history.has_reached_data = false;
-    }
-
     /// Checks the last input, which has changed the server from `before` to `now`.
     pub(super) fn check_disk_history(&mut self, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
         let tap = self.tap.borrow();
@@ -128,20 +116,10 @@ impl ObservedServer {
                 )
             })?;
         }
-        if disk_history.is_outsider && now.leads() {
-            // Wiped servers can only elect a leader of a lineage of their own.
-            disk_history.lineage.get_or_insert(WIPED_LINEAGE);
-        } else if disk_history.lineage == Some(WIPED_LINEAGE) && tap.live.hard_state.lineage.is_known() {
-            // Until its log records disks, a former leader has no commands, and may join the lineage of another server.
-            let has_recorded_disks = tap.configurations.iter().any(|(_, held)| records_disks(held));
-            if !has_recorded_disks {
-                disk_history.lineage = None;
-            }
-        }
         // A new leader whose only entry is its own was elected with an empty log.
         let creates_cluster = now.leads() && !before.leads() && log.last() == LogIndex(1);
-        check(!(creates_cluster && disk_history.has_reached_data), "no second cluster", || {
-            format!("server {id} has reached a server with data, but creates a cluster")
+        check(!(creates_cluster && self.incarnation.is_known()), "no second cluster", || {
+            format!("server {id} is elected with an empty log")
         })?;
         // Only a write or a restart can remove an entry.
         if !tap.changes.any {
@@ -152,9 +130,4 @@ impl ObservedServer {
             format!("server {id} has lost {mark} at {index}, which a client has seen acknowledged")
         })
     }
-}
-
-/// Whether the configuration has the incarnation, which is the id of the disk, of any voter.
-fn records_disks(configuration: &Configuration) -> bool {
-    configuration.voters().iter().any(|id| configuration.incarnation(*id).is_known())
 }

@@ -115,6 +115,9 @@ impl Oracle {
         }
         self.check_commits(&tap.borrow(), before, now)?;
         self.check_applied(id, now, changes)?;
+        if now.leads() && changes.appended.is_some() {
+            check_new_configuration(&tap.borrow(), now)?;
+        }
         self.check_majority_states(&mut tap.borrow_mut(), before, now)?;
         self.check_order(&tap.borrow(), now)?;
         let mut tap = tap.borrow_mut();
@@ -131,7 +134,8 @@ impl Oracle {
         let Some((_, configuration)) = tap.configurations.back() else { return Ok(()) };
         let has_voted = |voter: NodeId| {
             // A vote still counts if the voter has lost its disk since.
-            let mut disks = self.disks_of(voter, configuration.incarnation(voter));
+            let recorded = configuration.incarnation(voter);
+            let mut disks = self.disks_of(voter, recorded).filter(|server| server.incarnation == recorded);
             disks.any(|server| self.past.recorded_vote(voter, server.disk, term) == Some(tap.server))
         };
         check(configuration.is_quorum(has_voted), "election evidence", || {
@@ -323,6 +327,15 @@ impl Oracle {
             format!("server {} has more than one uncommitted configuration: {}", tap.server, open.join(", "))
         })
     }
+}
+
+/// Checks that a leader has committed an entry of its term if it has appended a configuration (invariant 10).
+fn check_new_configuration(tap: &Tap, now: &NodeView) -> Result<(), Failure> {
+    let is_own = |index| tap.live.log.get(index).is_some_and(|mark| mark.term == now.term);
+    let Some((index, held)) = tap.configurations.back().filter(|(index, _)| is_own(*index)) else { return Ok(()) };
+    check(is_own(now.commit), "configurations", || {
+        format!("server {} appends {held} at {index} before it has committed in term {}", tap.server, now.term)
+    })
 }
 
 /// Checks that the term, the vote, the commit index and the applied index have not gone back (invariant 3).

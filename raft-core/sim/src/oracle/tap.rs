@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use raft_core::error::StorageError;
 use raft_core::message::{AppendEntriesResponse, Body};
-use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Action, Configuration, Digest, Entry, LogIndex, Message, NodeId, Payload, Storage, Term};
 use raft_typed::codec;
 use raft_typed::internals::{SessionReply, reply_hash};
@@ -456,7 +456,7 @@ fn check_transition(before: &Configuration, next: &Configuration, is_genesis: bo
     let members = || next.voters().iter().chain(next.voters_outgoing()).chain(next.learners());
     let votes = |id| before.is_voter(id) || next.is_voter(id);
     // Every quorum with a vacant seat is also one with the disk before or after it.
-    let is_vacant = |id| [before, next].iter().any(|held| held.incarnation(id) == Incarnation::VACANT);
+    let is_vacant = |id| [before, next].iter().any(|held| held.incarnation(id).is_vacant());
     let keeps_disk = |id| !votes(id) || is_vacant(id) || before.incarnation(id).matches(next.incarnation(id));
     if !quorums_overlap {
         Err("quorums may be disjoint")

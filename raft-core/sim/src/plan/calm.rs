@@ -4,7 +4,9 @@ use raft_core::config::LeaderLease;
 use raft_core::replica::Limits;
 use raft_core::{Config, NodeId};
 
-use super::{ClusterShape, DiskProfile, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits};
+use super::{
+    ClusterShape, DiskProfile, FirstStart, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits,
+};
 use crate::time::Time;
 
 /// The longest task of a fast state machine. It is a quarter of a tick in a calm plan.
@@ -58,6 +60,7 @@ impl RunPlan {
             hosting: None,
             has_moves: false,
             begins_with_init: false,
+            first_start: FirstStart::Ordinary,
         };
         Self { seed, shape, faults: Vec::new() }
     }

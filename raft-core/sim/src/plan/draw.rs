@@ -14,7 +14,8 @@ use rand::RngExt;
 
 use super::scenarios::FaultScenario;
 use super::{
-    ClusterShape, DiskProfile, FaultTarget, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits,
+    ClusterShape, DiskProfile, FaultTarget, FirstStart, InjectedFault, NetworkProfile, RunPlan, ScheduledFault,
+    ServerLimits,
 };
 use crate::network::address;
 use crate::time::{Rng, Time, between, chance, exponential, rng};
@@ -44,6 +45,8 @@ impl RunPlan {
         plan.narrow_links(&mut stream("narrow links"));
         plan.shape.has_moves = chance(&mut stream("moves"), 500);
         plan.follow_recipes(&mut stream("recipes"));
+        plan.disturb_first_start(&mut stream("first start"));
+        plan.add_old_copies(&mut stream("old copies"));
         plan.limit_bytes_in_flight(&mut stream("bytes in flight"));
         plan.isolate_incidents(&mut stream("incidents"));
         plan.faults.sort_by_key(|timed| timed.at);
@@ -87,7 +90,7 @@ impl RunPlan {
             let target = FaultTarget::Server(rng.random_range(1..=self.shape.voters));
             let down = down(rng);
             let lasts = between(rng, Time::millis(500), Time::secs(8));
-            // A survivor that was isolated lacks writes. Wiped servers that cannot reach it create a cluster.
+            // A survivor that was isolated lacks writes. Wiped servers that cannot reach it must create no cluster.
             let (fault, isolated_from) = match rng.random_range(0..4) {
                 0 => (InjectedFault::ForcedRecovery { target, down }, at - lasts),
                 1 => (InjectedFault::Restore { target, down }, at - lasts),
@@ -104,10 +107,8 @@ impl RunPlan {
     /// In some plans the operator creates the cluster with `init`, or replaces one disk after another, as
     /// docs/OPERATIONS.md describes.
     fn follow_recipes(&mut self, rng: &mut Rng) {
-        // A host creates its groups in another way. The other two kinds of plans check deadlines that allow no further
-        // fault.
-        let is_only_hang = matches!(self.faults[..], [ScheduledFault { fault: InjectedFault::HungMachine { .. }, .. }]);
-        if self.shape.hosting.is_some() || self.shape.steady.is_some() || is_only_hang {
+        // A host creates its groups in another way.
+        if self.shape.hosting.is_some() || self.has_strict_deadlines() {
             return;
         }
         self.shape.begins_with_init = self.shape.others == 0 && chance(rng, 500);
@@ -117,6 +118,12 @@ impl RunPlan {
                 self.faults.push(ScheduledFault { at: between(rng, Time::ZERO, self.shape.duration), fault });
             }
         }
+    }
+
+    /// Whether this plan checks deadlines that allow no further fault.
+    pub(super) fn has_strict_deadlines(&self) -> bool {
+        let is_only_hang = matches!(self.faults[..], [ScheduledFault { fault: InjectedFault::HungMachine { .. }, .. }]);
+        self.shape.steady.is_some() || is_only_hang
     }
 
     /// Some plans also have the events of a normal day: broken connections, planned restarts and backups.
@@ -226,6 +233,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         hosting: None,
         has_moves: false,
         begins_with_init: false,
+        first_start: FirstStart::Ordinary,
     }
 }
 

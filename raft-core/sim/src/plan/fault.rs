@@ -128,6 +128,10 @@ pub enum InjectedFault {
         #[serde(default)]
         torn: bool,
     },
+    /// The disk of the server is copied. After `age`, all servers crash, and this one restarts from the copy.
+    OldCopy { target: FaultTarget, age: Time },
+    /// A leader with another history contacts the server, which must halt.
+    ForeignLeader { target: FaultTarget, down: Time },
     /// One voter after another gets an empty disk, each as soon as all members are ready. Then all servers restart, and
     /// some run on their old disks for this time.
     RollingReplacement { lasts: Time },
@@ -206,6 +210,8 @@ impl InjectedFault {
             Self::FullDisk { .. } => "full disk",
             Self::BitRot { .. } => "bit rot",
             Self::LostFiles { .. } => "lost files",
+            Self::OldCopy { .. } => "old copy",
+            Self::ForeignLeader { .. } => "foreign leader",
             Self::RollingReplacement { .. } => "rolling replacement",
             Self::WipedMajority { .. } => "wiped majority",
             Self::ForcedRecovery { .. } => "forced recovery",
@@ -243,6 +249,8 @@ impl InjectedFault {
             | Self::FailedWrite { down: lasts, .. }
             | Self::BitRot { down: lasts, .. }
             | Self::LostFiles { down: lasts, .. }
+            | Self::OldCopy { age: lasts, .. }
+            | Self::ForeignLeader { down: lasts, .. }
             | Self::ForcedRecovery { down: lasts, .. }
             | Self::Restore { down: lasts, .. }
             | Self::WipedMajority { lasts, .. }
@@ -291,6 +299,8 @@ impl InjectedFault {
             | Self::Rollback { .. }
             | Self::FailedDatabase { .. }
             | Self::AlteredState { .. }
+            | Self::OldCopy { .. }
+            | Self::ForeignLeader { .. }
             | Self::Disconnect { .. } => FaultCategory::Process,
             Self::Partition { .. }
             | Self::Isolate { .. }
@@ -344,6 +354,8 @@ impl InjectedFault {
             | Self::FullDisk { target, .. }
             | Self::BitRot { target, .. }
             | Self::LostFiles { target, .. }
+            | Self::OldCopy { target, .. }
+            | Self::ForeignLeader { target, .. }
             | Self::WipedMajority { target, .. }
             | Self::ForcedRecovery { target, .. }
             | Self::Restore { target, .. }

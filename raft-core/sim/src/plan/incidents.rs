@@ -83,7 +83,7 @@ impl RunPlan {
         if chance(rng, 300) { FaultTarget::Leader } else { server }
     }
 
-    fn add(&mut self, at: Time, fault: InjectedFault) {
+    pub(super) fn add(&mut self, at: Time, fault: InjectedFault) {
         self.faults.push(ScheduledFault { at, fault });
     }
 }

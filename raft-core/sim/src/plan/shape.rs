@@ -63,6 +63,32 @@ pub struct ClusterShape {
     /// Whether all servers wait to join, and the operator creates the cluster with `init`. There must be no `others`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub begins_with_init: bool,
+    /// What else is special about the first start.
+    #[serde(default, skip_serializing_if = "FirstStart::is_ordinary")]
+    #[doc(hidden)]
+    pub first_start: FirstStart,
+}
+
+/// The ways in which the first start of a cluster may differ from the ordinary one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FirstStart {
+    /// All founders have the same options, and wait for each other.
+    #[default]
+    Ordinary,
+    /// Only the last founder waits to join, and `init` comes late. This needs `begins_with_init`.
+    OneJoins,
+    /// A majority may stand in for the founders that are down.
+    SharedDirectory,
+    /// The only founder lists no other server, until it refuses to grow and the operator restarts it.
+    ListsOnlyItself,
+    /// Release 0.4.0 has begun the cluster, and some servers still speak its protocol.
+    PreviousRelease,
+}
+
+impl FirstStart {
+    fn is_ordinary(&self) -> bool {
+        *self == Self::Ordinary
+    }
 }
 
 /// Makes the commands and snapshots of any application costly: see [`super::RunPlan::steady`].
@@ -83,7 +109,13 @@ impl ClusterShape {
 
     /// Whether the options of this server let it create a cluster by itself.
     pub(crate) const fn is_initial_member(&self, id: NodeId) -> bool {
-        id.0 <= self.voters && !self.begins_with_init
+        let others_found = matches!(self.first_start, FirstStart::OneJoins) && id.0 < self.voters;
+        others_found || (id.0 <= self.voters && !self.begins_with_init)
+    }
+
+    /// The time of the operator's first call of `init`, if the plan begins with that.
+    pub(crate) fn first_init(&self) -> Time {
+        if self.first_start == FirstStart::OneJoins { Time::millis(500) } else { Time::ZERO }
     }
 
     pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<> {

@@ -58,6 +58,8 @@ impl fmt::Display for InjectedFault {
             Self::LostFiles { target, torn: true, .. } => {
                 write!(f, "{target} loses its files, and crashes while it creates new ones")
             }
+            Self::OldCopy { target, .. } => write!(f, "the disk of {target} is copied"),
+            Self::ForeignLeader { target, .. } => write!(f, "a leader with another history contacts {target}"),
             Self::RollingReplacement { .. } => write!(f, "one disk after another is replaced; then old ones return"),
             Self::WipedMajority { target, .. } => write!(f, "all servers but {target} restart with empty disks"),
             Self::ForcedRecovery { target, .. } => write!(f, "all servers crash, and {target} continues alone"),

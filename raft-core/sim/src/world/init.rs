@@ -1,7 +1,8 @@
 //! The operator creates a cluster with `init`, in plans that begin with it, and by mistake on a replaced server.
 //!
 //! The operator is impatient: it repeats the call on any server until an entry is committed, and may send it to several
-//! at once. Some calls bring their own list of members, so that different proposals compete.
+//! at once. Some calls bring their own list of members, so that different proposals compete, and a few of those lists
+//! lack a server.
 
 use raft_core::error::InitRefusal;
 use raft_core::{Configuration, NodeId, Storage};
@@ -15,8 +16,8 @@ use crate::trace::TraceEvent;
 
 impl<S: Storage> World<'_, S> {
     /// Whether the operator still has to create the cluster.
-    pub(super) fn awaits_init(&self) -> bool {
-        self.plan.shape.begins_with_init && self.oracle.committed().0 == 0
+    fn awaits_init(&self) -> bool {
+        self.plan.shape.begins_with_init && self.is_founding()
     }
 
     /// Calls `init` on random servers, and queues the next attempt.
@@ -27,9 +28,20 @@ impl<S: Storage> World<'_, S> {
         self.queue.push(self.now + RETRY_INTERVAL, WorldEvent::Init);
         for id in self.plan.shape.servers() {
             let is_receiver = chance(&mut self.fault_rng, RECEIVER_PERMILLE);
-            if is_receiver && self.call_init(id)? == Some(Ok(())) {
-                *self.faults.entry("init").or_default() += 1;
-                self.record(|| TraceEvent::Fault { words: format!("the operator creates the cluster on server {id}") });
+            if !is_receiver {
+                continue;
+            }
+            self.founding.is_init_called = true;
+            let is_list_short = chance(&mut self.fault_rng, SHORT_LIST_PERMILLE);
+            match self.call_init(id, self.plan.shape.voters - u32::from(is_list_short))? {
+                Some(Ok(())) => {
+                    *self.faults.entry("init").or_default() += 1;
+                    self.record(|| TraceEvent::Fault {
+                        words: format!("the operator creates the cluster on server {id}"),
+                    });
+                }
+                Some(Err(refusal)) => self.check_advice(id, refusal)?,
+                None => {}
             }
         }
         Ok(())
@@ -40,16 +52,18 @@ impl<S: Storage> World<'_, S> {
         // A server that has only received the first entry takes the call for a retry, and changes nothing.
         let is_empty =
             self.servers.get(id).and_then(|server| server.replica()).is_some_and(|it| it.status().last_index.0 == 0);
-        let result = self.call_init(id)?;
+        let result = self.call_init(id, self.plan.shape.voters + self.plan.shape.others)?;
         check(!is_empty || result != Some(Ok(())), "init", || {
             format!("a cluster exists, and server {id} begins another")
         })
     }
 
-    /// Returns the result of one call, or `None` if the server is down or paused.
-    fn call_init(&mut self, id: NodeId) -> Result<Option<Result<(), InitRefusal>>, Failure> {
-        let all = Configuration::new(self.plan.shape.servers());
-        let with_addresses = self.plan.shape.servers().fold(all, |all, id| all.with_address(id, address(id)));
+    /// Returns the result of one call, or `None` if the server is down or paused. If the call has a list, that ends with
+    /// server `last`.
+    fn call_init(&mut self, id: NodeId, last: u32) -> Result<Option<Result<(), InitRefusal>>, Failure> {
+        let listed = (1..=last).map(NodeId);
+        let with_addresses =
+            listed.clone().fold(Configuration::new(listed), |all, id| all.with_address(id, address(id)));
         let members = if chance(&mut self.fault_rng, LIST_PERMILLE) { Some(&with_addresses) } else { None };
         let Some(process) = self.servers.process_mut(id).filter(|process| process.held.is_none()) else {
             return Ok(None);
@@ -70,3 +84,6 @@ const RECEIVER_PERMILLE: u32 = 400;
 
 /// The probability that a call has a list of members.
 const LIST_PERMILLE: u32 = 500;
+
+/// The probability that such a list lacks the last server.
+const SHORT_LIST_PERMILLE: u32 = 200;

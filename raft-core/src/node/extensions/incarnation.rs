@@ -163,7 +163,8 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         let current = self.configurations.current();
-        let must_vacate = current.is_voter(member) && current.incarnation(member) != Incarnation::VACANT;
+        let old = current.incarnation(member);
+        let must_vacate = current.is_voter(member) && !old.is_vacant();
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let Some(progress) = leader.follower_mut(member) else { return Ok(()) };
         // The acknowledgements of the old disk must not count for the vacancy or for the new disk.
@@ -173,7 +174,7 @@ impl<S: Storage> Node<S> {
             mark!(SeatVacated);
             progress.disk_lost(next);
         }
-        let disk = if must_vacate { Incarnation::VACANT } else { disk };
+        let disk = if must_vacate { old.vacated() } else { disk };
         self.append_configuration(current.clone().with_incarnation(member, disk))
     }
 

@@ -9,7 +9,7 @@ use crate::node::state::role::{Leader, Role};
 use crate::traits::storage::Storage;
 use crate::types::action::RoleName;
 use crate::types::quorum::Configuration;
-use crate::types::{Incarnation, LogIndex, NodeId, Term};
+use crate::types::{LogIndex, NodeId, Term};
 
 /// The values of a node that `check_transition` compares before and after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,7 +164,7 @@ fn is_successor(previous: &Configuration, next: &Configuration) -> bool {
 fn keeps_incarnations(previous: &Configuration, next: &Configuration) -> bool {
     let mut remaining = previous.details.iter().filter(|(id, _)| next.is_member(*id));
     let votes = |id| previous.is_voter(id) || next.is_voter(id);
-    let is_vacant = |id| [previous, next].iter().any(|it| it.incarnation(id) == Incarnation::VACANT);
+    let is_vacant = |id| [previous, next].iter().any(|it| it.incarnation(id).is_vacant());
     remaining.all(|(id, member)| !votes(*id) || is_vacant(*id) || member.incarnation.matches(next.incarnation(*id)))
 }
 

@@ -72,7 +72,7 @@ mod tests {
             assert_eq!(server(disk).is_recorded_in(&recorded), is_recorded);
             assert_eq!(server(disk).is_replaced_in(&recorded), !is_recorded);
         }
-        assert!(server(OLD).is_replaced_in(&recorded.with_incarnation(NodeId(1), Incarnation::VACANT)));
+        assert!(server(OLD).is_replaced_in(&recorded.with_incarnation(NodeId(1), OLD.vacated())));
     }
 
     #[test]

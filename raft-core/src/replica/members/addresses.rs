@@ -51,6 +51,7 @@ struct PeerSources {
     leader: Option<NodeId>,
     contact_changes: u64,
     is_rejoining: bool,
+    is_empty: bool,
 }
 
 impl Addresses {
@@ -141,6 +142,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             leader: self.node.leader(),
             contact_changes: self.members.addresses.contacts.changes,
             is_rejoining: self.is_rejoining(),
+            is_empty: self.node.is_empty(),
         }
     }
 

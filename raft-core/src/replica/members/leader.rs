@@ -19,13 +19,13 @@ use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
+use crate::types::NodeId;
 use crate::types::action::RoleName;
 use crate::types::entry::skip::SkipDecision;
 use crate::types::error::{Obstacle, Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
 use crate::types::quorum::Configuration;
-use crate::types::{Incarnation, NodeId};
 
 /// The action that carries out a request.
 pub(super) enum Plan {
@@ -411,7 +411,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else {
             self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(Progress::has_lost_disk)
         };
-        let role = if is_replaced || current.incarnation(id) == Incarnation::VACANT {
+        let role = if is_replaced || current.incarnation(id).is_vacant() {
             MemberRole::Replaced
         } else if current.voters().contains(&id) {
             MemberRole::Voter

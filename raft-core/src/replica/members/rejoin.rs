@@ -8,14 +8,14 @@
 //! ```
 //!
 //! The vacancy keeps the quorums of consecutive configurations overlapping (`incarnation.rs`), and a learner needs none.
-//! The member keeps its id, its role and its address throughout, so the new disk has nothing to remember. The request is valid only while the configuration records the
-//! disk that it names, and that disk is silent. So neither a late copy nor a server that was turned off for a month can
-//! undo a removal, or displace another replacement.
+//! The member keeps its id, its role and its address throughout, so the new disk has nothing to remember. The request
+//! is valid only while the configuration records the disk that it names and that disk is silent, or records that disk's
+//! vacancy. So neither a late copy nor a server that was turned off for a month can undo a removal, or displace another
+//! replacement.
 //!
 //! A server that was reset names the disk that it has discarded. Any other server takes the name from the leader's
 //! first response. It could be a second machine with the same id, so the leader [confirms](Transport::confirm_address)
-//! that the member's address reaches it. Neither server ever names another disk, but both name the vacancy
-//! once the leader has reported it.
+//! that the member's address reaches it. Neither server ever names another disk.
 //!
 //! Release 0.4.0 knows no vacancy, so a cluster in which it runs takes another way (`protocol_28.rs`).
 //!
@@ -106,12 +106,12 @@ impl Rejoin {
             Phase::Resuming { former } => (former, 0),
             Phase::Accepted { former, names_from } => (former, names_from),
         };
-        // The stored membership may lack the disk. And a vacancy has taken the place of the one that it has.
-        if !former.disk.is_known() || disk == Incarnation::VACANT {
+        // The stored membership may lack the disk.
+        if !former.disk.is_known() {
             former.disk = disk;
         }
 
-        if disk == former.disk || disk.matches(own_disk) {
+        if names(former.disk, disk) || disk.matches(own_disk) {
             self.phase = Phase::Accepted { former, names_from };
             self.wait = Wait { ticks: 0, reason: RejoinDelay::NoResponse };
         } else {
@@ -233,7 +233,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Ok(member);
         }
 
-        let is_vacant = member.disk == Incarnation::VACANT;
+        let is_vacant = member.disk.is_vacant();
         let must_give_up_vote = has_vote && !is_vacant;
         if must_give_up_vote {
             self.ask_for_protocols();
@@ -242,7 +242,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(RejoinDelay::OldDiskResponds);
         }
         let named = match old {
-            OldDisk::Discarded(disk) if disk == member.disk || is_vacant => disk,
+            OldDisk::Discarded(disk) if names(disk, member.disk) => disk,
             OldDisk::Discarded(_) => return Err(RejoinDelay::OtherDisk),
             OldDisk::Reported(disk) => {
                 let has_address = !self.has_unverified_address(id) && self.transport.confirm_address(id, new);
@@ -257,7 +257,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.check_new_member(id)?;
 
         // The sender first needs this response, to learn its old disk and its role.
-        if named != member.disk {
+        if !names(named, member.disk) {
             return Ok(member);
         }
         if must_give_up_vote && !self.node.may_vacate(id, new) {
@@ -271,6 +271,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::ReplaceDisk(id, new));
         Ok(member)
     }
+}
+
+/// Whether a request that names the disk `old` is about the one that is `recorded`, or about its vacancy.
+fn names(old: Incarnation, recorded: Incarnation) -> bool {
+    old.is_known() && (recorded == old || recorded == old.vacated())
 }
 
 /// Election timeouts without an accepted request after which a server reports why it waits, and responds to

@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+mod founding;
+
 /// A bug that the simulator must find.
 #[derive(Debug, Default)]
 pub(crate) struct SeededBug {
@@ -63,9 +65,9 @@ impl SeededBug {
     }
 }
 
-/// All bugs, in the order of the faults. Those of the runtime come last.
+/// All bugs, in the order of the faults. Those of the runtime and those in `founding.rs` come last.
 pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
-    vec![
+    let mut bugs = vec![
         SeededBug::new("Canary", "canary")
             .effect("A leader commits what it has appended, without a quorum.")
             .in_file("raft-core/src/node/log_changes.rs")
@@ -370,24 +372,6 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A voter that rejoins is ready before it votes: a script takes the next disk, and ends the quorum.")
             .in_file("raft-core/src/replica/readiness.rs")
             .replace("self.awaits_former_vote()", "false"),
-        SeededBug::new("InitPanics", "M12")
-            .effect("A server panics in a successful `init`.")
-            .in_file("raft-core/src/node/extensions/init.rs")
-            .replace("let term = Term(1);", "let term = None::<Term>.unwrap();"),
-        SeededBug::new("InitWithoutAllServers", "M12")
-            .effect("An empty server creates a cluster although a listed server has not reported that it is empty.")
-            .in_file("raft-core/src/node/extensions/init.rs")
-            .replace("if server.listed != members.voters() {", "if !members.is_voter(server.id) {"),
-        SeededBug::new("NewDiskKeepsProgress", "M10")
-            .effect("The leader keeps the progress of the old disk for the new one.")
-            .in_file("raft-core/src/node/extensions/incarnation.rs")
-            .replace("*progress = Progress::new(self.log.last().index.next(), self.now);", "let _ = progress;"),
-        SeededBug::new("NewDiskKeepsVote", "M10")
-            .effect("The leader records the new disk of a voter without taking its vote first.")
-            .in_file("raft-core/src/replica/members/rejoin.rs")
-            .replace("if has_vote {", "if has_vote && id == self.node.id() {")
-            .in_file("raft-core/src/node/extensions/incarnation.rs")
-            .replace(" || current.is_voter(learner)", ""),
         SeededBug::new("OldMachineAnswersForLeader", "I29")
             .effect("A request to the leader names no disk: the leader's old machine refuses the reads of the followers.")
             .in_file("raft-core/src/node/extensions/incarnation.rs")
@@ -404,12 +388,6 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("Each start counts as a change of the whole list: an address that has lost returns.")
             .in_file("raft-core/src/types/address_book.rs")
             .replace("if known.is_none_or(|entry| entry.listed != *listed) {", "if known.is_none() || known.is_some() {"),
-        SeededBug::new("WipedMajorityCampaigns", "M12")
-            .effect("An empty server campaigns although it has reached a server with data: a second, empty cluster.")
-            .in_file("raft-core/src/node/paper/election.rs")
-            .replace("&& !lacks_beginning", "&& (!lacks_beginning || self.lineage.is_known())")
-            .in_file("raft-core/src/node/extensions/greeting.rs")
-            .replace("if records_other_disk && self.identity.is_initial_member {", "if records_other_disk && self.has_lost_disk {"),
         SeededBug::new("ForcedLineageKept", "M13")
             .effect("A forced recovery keeps the id of the lineage: the survivor follows the old servers.")
             .in_file("raft-core/src/recovery/new_cluster.rs")
@@ -417,7 +395,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("LineageWithDataAdopted", "M13")
             .effect("A server with data adopts the lineage of a leader, and discards acknowledged writes.")
             .in_file("raft-core/src/node/extensions/lineage.rs")
-            .replace("if !may_change || (", "if (!may_change && !self.lineage.is_known()) || ("),
+            .replace("self.may_change_lineage() && self.incoming_snapshot.is_none()", "self.incoming_snapshot.is_none()"),
         SeededBug::new("OlderSnapshotInstalled", "S1")
             .effect("A snapshot is installed even if the log is ahead of it: the state goes back, or the server halts.")
             .in_file("raft-core/src/node/paper/install_snapshot.rs")
@@ -928,7 +906,9 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .in_file("raft-core/runtime/src/group/run/callers.rs")
             .replace("self.unconfirmed.append(&mut self.refused);", "")
             .noticed_on_virtual_time(),
-    ]
+    ];
+    bugs.extend([founding::first_start(), founding::vacancies(), founding::old_copies()].into_iter().flatten());
+    bugs
 });
 
 #[cfg(test)]
