@@ -65,7 +65,7 @@ impl<S: Storage> Node<S> {
     /// Handles a greeting, and responds to it.
     #[cold]
     fn receive_greeting(&mut self, message: &Message) -> Result<(), Fault> {
-        self.protocols.record(message);
+        self.protocols.record(message, self.now);
         match &message.body {
             Body::Greeting(greeting) => self.on_greeting(message, greeting)?,
             Body::Greeting28(greeting) => self.on_greeting_28(message, greeting)?,

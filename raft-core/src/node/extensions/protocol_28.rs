@@ -20,9 +20,10 @@ use crate::types::founding::InitRefusal;
 use crate::types::message::{Body, Greeting, Greeting28, Message};
 use crate::types::{Incarnation, NodeId, Term};
 
-/// The peers whose last greeting has shown that they speak protocol 29, with the disk that has sent it.
+/// The peers whose last greeting has shown that they speak protocol 29, with the disk that has sent it and the tick
+/// of its arrival.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerProtocols(BTreeMap<NodeId, Incarnation>);
+pub(crate) struct PeerProtocols(BTreeMap<NodeId, (Incarnation, u64)>);
 
 impl PeerProtocols {
     pub(crate) fn speaks_29(&self, peer: NodeId) -> bool {
@@ -30,11 +31,11 @@ impl PeerProtocols {
     }
 
     /// Records the protocol in which a greeting was sent.
-    pub(in crate::node) fn record(&mut self, greeting: &Message) {
+    pub(in crate::node) fn record(&mut self, greeting: &Message, now: u64) {
         if matches!(greeting.body, Body::Greeting28(_)) && greeting.settings != SPEAKS_29 {
             self.0.remove(&greeting.from);
         } else if self.0.len() < PEERS_MAX || self.speaks_29(greeting.from) {
-            self.0.insert(greeting.from, greeting.from_incarnation);
+            self.0.insert(greeting.from, (greeting.from_incarnation, now));
         }
     }
 }
@@ -52,8 +53,16 @@ impl<S: Storage> Node<S> {
 
     /// Whether all members understand a vacant seat, including the disk `new` that is to take the seat of `member`.
     pub(crate) fn may_vacate(&self, member: NodeId, new: Incarnation) -> bool {
-        self.protocols.0.get(&member) == Some(&new)
+        self.protocols.0.get(&member).is_some_and(|(disk, _)| *disk == new)
             && self.configurations.current().members().into_iter().all(|id| self.speaks_29(id))
+    }
+
+    /// Whether a running member has last greeted this leader an election timeout ago or earlier. It may have been rolled
+    /// back to 0.4.0 since then.
+    pub(crate) fn has_outdated_protocols(&self) -> bool {
+        let timeout = u64::from(self.config.election_timeout_ticks);
+        let mut members = self.protocols.0.iter().filter(|(id, _)| self.configurations.current().is_member(**id));
+        members.any(|(id, (_, at))| self.now.saturating_sub(*at) >= timeout && self.may_be_running(*id))
     }
 
     /// Handles a greeting in the old shape. A marked one only opens the exchange, and a complete one follows.

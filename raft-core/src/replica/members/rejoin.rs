@@ -264,6 +264,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.demote(id)?;
             return Ok(member);
         }
+        // The responses to `ask_for_protocols` arrive before the next request.
+        if must_give_up_vote && self.node.has_outdated_protocols() {
+            return Ok(member);
+        }
         self.node.check_no_change()?;
         if must_give_up_vote {
             self.node.check_vacancy(id)?;
