@@ -29,6 +29,7 @@ pub fn elected_with_spares(voters: u32, nodes: u32) -> Cluster {
 }
 
 /// Like [`elected_with_spares`]. The disks have the incarnations 10, 20, 30, …, and those of the voters are recorded.
+/// The founding takes term 1, so node 1 leads in term 2.
 pub fn started(voters: u32, nodes: u32) -> Cluster {
     let mut cluster = Cluster::with_incarnations(voters, nodes, 0);
     cluster.elect(1);

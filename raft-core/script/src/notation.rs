@@ -108,7 +108,9 @@ fn content(body: &Body) -> String {
         }
         Body::Recovery(message) => format!("Recovery {message}"),
         Body::Forward(_) | Body::ForwardResponse(_) | Body::Receiving => body.to_string(),
-        Body::Greeting(greeting) => format!("Greeting{}", if greeting.is_response { " response" } else { "" }),
+        Body::Greeting(_) | Body::Greeting28(_) => {
+            format!("Greeting{}", if body.asks_for_greeting() { "" } else { " response" })
+        }
         Body::InstallSnapshot(chunk) => format!("InstallSnapshot {}", self::chunk(chunk)),
         Body::InstallSnapshotResponse(InstallSnapshotResponse { last_included_index, offset, next_offset }) => {
             format!("InstallSnapshotResponse {last_included_index} offset={offset} next={next_offset}")
