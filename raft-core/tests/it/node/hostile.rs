@@ -5,17 +5,19 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use raft_core::config::MembershipChange;
-use raft_core::internals::{StateDigest, StateReport, StateSource};
+use raft_core::config::{MembershipChange, SharedSettings};
+use raft_core::error::InitRefusal;
+use raft_core::internals::{EmptyServer, Greeting, Proposal, StateDigest, StateReport, StateSource};
 use raft_core::message::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote,
     PreVoteResponse, ReadId, RequestVote, RequestVoteResponse,
 };
-use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};
+use raft_core::storage::{HardState, Incarnation, LineageId, SnapshotChunk, SnapshotMeta};
 use raft_core::{
     Action, Config, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage, Term,
 };
 use raft_suite::internals::BufferedStorage;
+use raft_typed::codec;
 
 use crate::support::cluster::storage_on;
 
@@ -172,6 +174,50 @@ fn message() -> impl Strategy<Value = Event> {
         })
 }
 
+/// Mostly the servers 1 to 3 with the disks 1 to 3. A peer chooses every field, so this decodes them like a transport.
+fn proposal() -> impl Strategy<Value = Option<Proposal>> {
+    let disks = |members: Configuration, id: u32| members.with_incarnation(NodeId(id), Incarnation(id.into()));
+    let plausible = (1..=3).fold(Configuration::new([1, 2, 3].map(NodeId)), disks);
+    let members = prop_oneof![
+        2 => Just(plausible.clone()),
+        1 => Just(plausible.clone().with_incarnation(NodeId(2), Incarnation::VACANT)),
+        1 => Just(plausible.with_address(NodeId(2), "x".repeat(70_000))),
+        3 => configuration(),
+    ];
+    let promised = prop_oneof![0_u64..5, Just(u64::MAX)];
+    (members, 0_u32..3, promised).prop_map(|fields| codec::decode(&codec::encode(&fields)).ok())
+}
+
+fn report(from: u32) -> impl Strategy<Value = Result<EmptyServer, InitRefusal>> {
+    let id = prop_oneof![9 => Just(from), 1 => 0_u32..5];
+    let listed = prop_oneof![3 => Just(vec![1, 2, 3]), 1 => prop::collection::vec(0_u32..5, 0..4)];
+    (id, 0_u64..4, 0_u64..2, 0_u64..2, any::<bool>(), listed).prop_map(
+        |(id, disk, term, lineage, has_joined, listed)| {
+            let stored =
+                HardState { current_term: Term(term), voted_for: None, lineage: LineageId(lineage), has_joined };
+            EmptyServer::new(NodeId(id), Incarnation(disk), stored, listed.into_iter().map(NodeId).collect())
+        },
+    )
+}
+
+fn greeting() -> impl Strategy<Value = Event> {
+    let sender = (0_u32..5).prop_flat_map(|from| (Just(from), report(from)));
+    let lineage = prop_oneof![9 => Just(0_u64), 1 => 1_u64..3];
+    (sender, lineage, any::<(bool, bool)>(), prop::option::of(incarnation()), (term(), index()), proposal()).prop_map(
+        |((from, report), lineage, (is_response, is_empty), receiver, committed, proposal)| {
+            let mut settings = SharedSettings::default();
+            settings.set("incarnations", "on");
+            let greeting = Greeting { is_response, is_empty, receiver, settings, committed, report, proposal };
+            let message = Message::new(NodeId(from), NodeId(1), Term(0), Body::Greeting(Box::new(greeting)));
+            Event::Message(Message {
+                lineage: LineageId(lineage),
+                from_incarnation: Incarnation(from.into()),
+                ..message
+            })
+        },
+    )
+}
+
 fn event() -> impl Strategy<Value = Event> {
     let change = (0_u32..32, any::<bool>()).prop_map(|(mask, catch_up)| {
         let voters = (0..5).filter(|id| mask & (1 << id) != 0).map(NodeId).collect();
@@ -194,7 +240,15 @@ fn event() -> impl Strategy<Value = Event> {
 /// Passes events to a node whose writes are durable immediately. Every other snapshot fails to restore.
 fn run_events<S: Storage>(mut node: Node<S>, input: Vec<Event>) {
     let mut refuse = false;
-    for event in input {
+    for mut event in input {
+        // A message with other settings or another lineage would only cause a greeting.
+        if let Event::Message(message) = &mut event
+            && !message.body.is_greeting()
+        {
+            let awaits_lineage = node.storage().incarnation().is_known() && !node.lineage().is_known();
+            message.settings = node.settings_digest();
+            message.lineage = if awaits_lineage { LineageId(1) } else { node.lineage() };
+        }
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             for action in node.step(event) {
@@ -222,14 +276,24 @@ fn run_events<S: Storage>(mut node: Node<S>, input: Vec<Event>) {
 
 proptest! {
     #[test]
-    fn n2_no_message_of_a_peer_causes_a_panic(terms in prop::collection::vec(1_u64..4, 0..6), events in prop::collection::vec(event(), 1..60), linked: bool) {
+    fn n2_no_greeting_or_proposal_causes_a_panic(
+        events in prop::collection::vec(prop_oneof![3 => greeting(), 1 => event()], 1..40),
+        is_initial_member: bool,
+    ) {
+        let mut config = Config::new(NodeId(1));
+        config.is_initial_member = is_initial_member;
+        run_events(Node::new(config, storage_on(Incarnation(1), 3, &[], 0)).unwrap(), events);
+    }
+
+    #[test]
+    fn n2_no_message_of_a_peer_causes_a_panic(terms in prop::collection::vec(1_u64..4, 0..6), events in prop::collection::vec(event(), 1..60), linked: bool, has_incarnation: bool) {
         let mut terms = terms;
         terms.sort_unstable();
-        let storage = storage_on(Incarnation(1), 3, &terms, 0);
+        let storage = storage_on(Incarnation(has_incarnation.into()), 3, &terms, 0);
         let mut config = Config::new(NodeId(1));
-config.tail_entries = 1;
-config.max_chunk_bytes = 2;
-config.max_inflight = 2;
+        config.tail_entries = 1;
+        config.max_chunk_bytes = 2;
+        config.max_inflight = 2;
         if linked {
             run_events(Node::new(config, BufferedStorage::from(storage)).unwrap(), events);
         } else {

@@ -4,15 +4,15 @@
 use raft_core::error::{PeerFault, Refusal};
 use raft_core::message::{Body, PreVote, ReadId};
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::{HardState, Incarnation};
-use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, Message, NodeId, Storage as _, Term};
+use raft_core::storage::Incarnation;
+use raft_core::{Action, Config, Configuration, Event, LogIndex, Message, NodeId, Storage as _, Term};
 
 use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage_on};
 use crate::support::messages::{
     accepted, append_entries, from_disk, heartbeat, heartbeat_response, message, pre_vote_response, request_vote,
     sent_to, vote,
 };
-use crate::support::single_node::{SingleNode, noops};
+use crate::support::single_node::SingleNode;
 
 /// A response of server 3 is ignored, because it does not come from the recorded disk.
 const OTHER_DISK: Action =
@@ -42,7 +42,7 @@ fn elect_after_timeout(cluster: &mut Cluster, id: u32) {
     cluster.elect(id);
 }
 
-/// Three servers with the incarnations 10, 20 and 30, which every configuration records. Server 1 leads.
+/// Three servers with the incarnations 10, 20 and 30, which every configuration records. Server 1 leads in term 2.
 fn cluster_of_three() -> Cluster {
     let cluster = started(3, 3);
     for id in 1..=3 {
@@ -54,11 +54,11 @@ fn cluster_of_three() -> Cluster {
 #[test]
 fn m10_a_leader_records_each_incarnation_once() {
     let mut cluster = cluster_of_three();
-    assert_eq!(kinds(&cluster, 1), [0, 2, 2], "the no-op, the first quorum, and the third server");
+    assert_eq!(kinds(&cluster, 1), [2, 0], "the first configuration and the no-op");
     cluster.run(40);
     elect_after_timeout(&mut cluster, 2);
     cluster.run(40);
-    assert_eq!(kinds(&cluster, 2), [0, 2, 2, 0], "the next leader has nothing to record");
+    assert_eq!(kinds(&cluster, 2), [2, 0, 0], "the next leader has nothing to record");
 }
 
 #[test]
@@ -72,24 +72,31 @@ fn m10_nothing_is_recorded_if_storages_have_no_incarnation() {
 fn m10_a_single_server_records_itself() {
     let mut cluster = Cluster::with_incarnations(1, 1, 0);
     cluster.elect(1);
-    assert_eq!((kinds(&cluster, 1), recorded(&cluster, 1)), (vec![0, 2], vec![10]));
+    assert_eq!((kinds(&cluster, 1), recorded(&cluster, 1)), (vec![2, 0], vec![10]));
+}
+
+/// Server 1 has just become the leader of term 3, and has committed nothing in it. Server 4 is a learner that has never
+/// responded.
+fn new_leader_with_an_unrecorded_learner() -> Cluster {
+    let mut cluster = started(3, 4);
+    cluster.isolate(4);
+    cluster.step(1, change(&[1, 2, 3], &[4], true));
+    cluster.run(9);
+    (1..=3).for_each(|id| cluster.crash(id, 0));
+    cluster.step(1, Event::Campaign);
+    while cluster.node(1).role() != RoleName::Leader {
+        cluster.deliver(0);
+    }
+    cluster
 }
 
 #[test]
 fn m10_a_leader_records_nothing_before_it_commits_an_entry_of_its_term() {
-    let mut cluster = Cluster::with_incarnations(3, 3, 0);
-    cluster.sync = false;
-    cluster.step(1, Event::Campaign);
-    for _ in 0..4 {
-        for id in 1..=3 {
-            cluster.persist(id, usize::MAX);
-        }
-        cluster.network.retain(|message| !matches!(message.body, Body::AppendEntriesResponse(..)));
-        cluster.settle();
-    }
-    assert_eq!(cluster.node(1).role(), RoleName::Leader);
-    cluster.step(1, from_disk(20, message(2, 1, 1, heartbeat_response(0))));
-    assert_eq!(kinds(&cluster, 1), [0]);
+    let mut cluster = new_leader_with_an_unrecorded_learner();
+    cluster.step(1, from_disk(40, message(4, 1, 3, heartbeat_response(0))));
+    assert_eq!(recorded(&cluster, 1), [10, 20, 30, 0]);
+    cluster.settle();
+    assert_eq!(recorded(&cluster, 1), [10, 20, 30, 40]);
 }
 
 /// Servers 1 and 3 commit an entry. Then server 3 loses its disk, and server 1 is isolated. Server 2 lacks the entry,
@@ -115,7 +122,7 @@ fn m10_d8_a_server_that_lost_its_disk_elects_nobody() {
     let mut cluster = lose_the_disk_of_a_quorum_member(true);
     assert_ne!(cluster.node(2).role(), RoleName::Leader);
     assert_eq!(count_replaced(&cluster, 3, 3), 1, "the greeting of server 2 names the lost disk");
-    assert_eq!(cluster.term(2), 1, "its pre-vote does not count either");
+    assert_eq!(cluster.term(2), 2, "its pre-vote does not count either");
     cluster.reconnect();
     cluster.run(60);
     let leader = cluster.leaders()[0];
@@ -133,12 +140,12 @@ fn m10_a_vote_of_another_disk_is_dropped() {
     let mut cluster = cluster_of_three();
     cluster.isolate(2);
     cluster.tick(2, 30);
-    let granted = |disk| from_disk(disk, message(3, 2, 1, pre_vote_response(2, true)));
+    let granted = |disk| from_disk(disk, message(3, 2, 2, pre_vote_response(3, true)));
     cluster.step(2, granted(31));
     assert_eq!(cluster.node(2).role(), RoleName::PreCandidate);
     cluster.step(2, granted(30));
     assert_eq!(cluster.node(2).role(), RoleName::Candidate);
-    let vote = |disk| from_disk(disk, message(3, 2, 2, vote(true)));
+    let vote = |disk| from_disk(disk, message(3, 2, 3, vote(true)));
     assert_eq!(cluster.step(2, vote(31)), [OTHER_DISK]);
     assert_eq!(cluster.step(2, vote(0)), [OTHER_DISK], "a response without an incarnation does not match either");
     assert_eq!(cluster.node(2).role(), RoleName::Candidate);
@@ -163,16 +170,16 @@ fn m10_a_server_with_a_replaced_disk_gets_no_entries_and_does_not_vote() {
     cluster.tick(3, 200);
     assert_eq!((cluster.node(3).role(), cluster.network.len()), (RoleName::Follower, 0));
     let last_log_index = LogIndex(99);
-    let last_log_term = Term(1);
-    let pre_vote = Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term });
-    let answers = sent_to(&cluster.step(3, message(2, 3, 1, pre_vote)), 2);
+    let last_log_term = Term(2);
+    let pre_vote = Body::PreVote(PreVote { next_term: Term(3), last_log_index, last_log_term });
+    let answers = sent_to(&cluster.step(3, message(2, 3, 2, pre_vote)), 2);
     assert!(matches!(answers[..], [Body::PreVoteResponse(answer)] if !answer.vote_granted));
-    cluster.step(3, message(2, 3, 2, request_vote((1, 99))));
+    cluster.step(3, message(2, 3, 3, request_vote((2, 99))));
     assert_eq!(cluster.network.pop().map(|message| message.body), Some(vote(false)));
     assert_eq!(cluster.node(3).voted_for(), None);
     cluster.step(3, Event::Campaign);
     assert_eq!(cluster.node(3).role(), RoleName::Follower);
-    cluster.step(3, message(1, 3, 2, Body::TimeoutNow));
+    cluster.step(3, message(1, 3, 3, Body::TimeoutNow));
     assert_eq!(cluster.node(3).role(), RoleName::Follower);
 }
 
@@ -187,23 +194,23 @@ fn m5_m10_a_server_with_a_replaced_disk_votes_for_a_candidate_that_has_recorded_
     cluster.isolate(3);
     cluster.tick(3, 200);
     let last_log_index = LogIndex(99);
-    let last_log_term = Term(1);
+    let last_log_term = Term(2);
     let for_disk = |disk, message| Message { to_incarnation: Incarnation(disk), ..message };
-    let pre_vote = message(2, 3, 1, Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term }));
-    let request = message(2, 3, 2, request_vote((1, 99)));
+    let pre_vote = message(2, 3, 2, Body::PreVote(PreVote { next_term: Term(3), last_log_index, last_log_term }));
+    let request = message(2, 3, 3, request_vote((2, 99)));
     for message in [pre_vote.clone(), request.clone()] {
         let answers = sent_to(&cluster.step(3, for_disk(30, message)), 2);
-        assert!(matches!(answers[..], [Body::Greeting(_)]), "{answers:?}");
+        assert!(matches!(answers[..], [Body::Greeting28(_)]), "{answers:?}");
     }
-    assert_eq!(sent_to(&cluster.step(3, for_disk(31, pre_vote)), 2), [pre_vote_response(2, true)]);
+    assert_eq!(sent_to(&cluster.step(3, for_disk(31, pre_vote)), 2), [pre_vote_response(3, true)]);
     cluster.step(3, for_disk(31, request));
     assert_eq!(cluster.network.pop().map(|message| message.body), Some(vote(true)));
     assert_eq!(cluster.node(3).voted_for(), Some(NodeId(2)));
     // The opposite case: the voter's own configuration records its disk, but that of the candidate does not.
     cluster.isolate(2);
     cluster.tick(2, 200);
-    cluster.step(2, for_disk(21, message(1, 2, 9, request_vote((1, 99)))));
-    assert_eq!(cluster.term(2), 1);
+    cluster.step(2, for_disk(21, message(1, 2, 9, request_vote((2, 99)))));
+    assert_eq!(cluster.term(2), 2);
 }
 
 #[test]
@@ -284,10 +291,10 @@ fn m5_m10_a_new_voter_must_have_responded_first() {
     let waiting = Configuration::joint([1, 2].map(NodeId), [], [NodeId(3)]);
     let held = cluster.node(1).status().configuration;
     assert_eq!((held.voters(), held.learners()), (waiting.voters(), waiting.learners()), "server 3 has not responded");
-    cluster.step(1, from_disk(31, message(3, 1, 1, heartbeat_response(0))));
+    cluster.step(1, from_disk(31, message(3, 1, 2, heartbeat_response(0))));
     cluster.run(9);
     assert!(!cluster.node(1).status().configuration.is_voter(NodeId(3)), "the response may come from the lost disk");
-    cluster.step(1, from_disk(31, message(3, 1, 1, accepted(cluster.commit(1)))));
+    cluster.step(1, from_disk(31, message(3, 1, 2, accepted(cluster.commit(1)))));
     cluster.run(9);
     let held = cluster.node(1).status().configuration;
     assert!(held.is_joint() && held.is_voter(NodeId(3)), "{held:?}");
@@ -352,95 +359,25 @@ fn m10_a_restart_with_the_same_disk_changes_nothing() {
 /// The leader remembers the first incarnation of each member until the log records it.
 #[test]
 fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
-    let mut cluster = Cluster::with_incarnations(5, 5, 0);
-    cluster.observer.trust_other_nodes();
-    cluster.step(1, Event::Campaign);
-    while cluster.node(1).role() != RoleName::Leader {
-        cluster.deliver(0);
-    }
-    cluster.network.clear();
-    cluster.isolate(1);
-    cluster.step(1, from_disk(40, message(4, 1, 1, heartbeat_response(0))));
+    let mut cluster = new_leader_with_an_unrecorded_learner();
+    cluster.step(1, from_disk(40, message(4, 1, 3, heartbeat_response(0))));
     let dropped = Action::Notice(Notice::MessageDropped { from: NodeId(4), reason: PeerFault::OtherIncarnation });
-    assert_eq!(cluster.step(1, from_disk(41, message(4, 1, 1, accepted(1)))), [dropped]);
-    cluster.step(1, from_disk(20, message(2, 1, 1, accepted(1))));
-    assert_eq!(recorded(&cluster, 1), [0; 5], "no quorum: servers 1 and 2, but not the other disk of server 4");
-    cluster.step(1, from_disk(40, message(4, 1, 1, accepted(1))));
-    assert_eq!(recorded(&cluster, 1), [10, 20, 0, 40, 0], "the disk that responded first is recorded");
-    cluster.step(1, from_disk(20, message(2, 1, 1, accepted(2))));
-    assert_eq!(cluster.commit(1), 0);
-    cluster.step(1, from_disk(40, message(4, 1, 1, accepted(2))));
-    assert_eq!(cluster.commit(1), 2);
+    assert_eq!(cluster.step(1, from_disk(41, message(4, 1, 3, accepted(1)))), [dropped]);
+    cluster.settle();
+    assert_eq!(recorded(&cluster, 1), [10, 20, 30, 40]);
 }
 
-/// A server that lost its disk must not campaign, even if an earlier configuration did not record any disk for it.
+/// A server that lost its disk must not campaign, even if the configuration with its old disk isn't committed.
 #[test]
 fn m10_a_server_obeys_an_uncommitted_configuration_with_its_old_disk() {
-    let mut cluster = Cluster::with_incarnations(3, 3, 0);
-    cluster.elect(1);
-    cluster.isolate(3);
+    let mut cluster = cluster_of_three();
     cluster.wipe(3, 31);
-    let joined = all_entries(cluster.node(1)).len() as u64;
-    let pin = Configuration::new([1, 2, 3].map(NodeId)).with_incarnation(NodeId(3), Incarnation(30));
-    let payload = raft_core::Payload::Configuration(pin.to_bytes().into());
-    let mut entries = all_entries(cluster.node(1));
-    entries.push(raft_core::Entry { index: LogIndex(joined + 1), term: Term(1), payload });
-    cluster.observer.trust_other_nodes();
-    cluster.step(3, message(1, 3, 1, append_entries((0, 0), entries, 0)));
-    assert!(cluster.node(3).status().is_replaced && cluster.commit(3) == 0);
-    cluster.tick(3, 60);
-    assert_eq!(cluster.node(3).role(), RoleName::Follower);
-}
-
-/// Server 3 is unreachable when the first incarnations are recorded. Later its incarnation is recorded too, and it
-/// commits entries with server 1 that server 2 lacks.
-fn cluster_with_a_disk_recorded_late() -> Cluster {
-    let mut cluster = Cluster::empty();
-    for id in 1..=3 {
-        let mut config = Config::new(NodeId(id));
-        config.seed = id.into();
-        config.max_append_bytes = 1;
-        config.boot_id = Some(1);
-        config.discovery_ticks = 0;
-        cluster.add(config, storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
-    }
-    cluster.isolate(3);
-    cluster.elect(1);
-    cluster.run(3);
-    assert_eq!(recorded(&cluster, 2), [10, 20, 0]);
-    cluster.reconnect();
-    cluster.isolate(2);
-    cluster.run(6);
-    assert_eq!(recorded(&cluster, 3), [10, 20, 30]);
-    cluster.propose(1, "x");
-    cluster.settle();
-    cluster.run(2);
-    assert_eq!((cluster.commit(1), cluster.commit(3)), (4, 4));
-    cluster
-}
-
-/// Server 3 restarts with an empty disk and is configured to join. It receives a configuration that records no disk for
-/// its id. It must not take itself for the initial member.
-#[test]
-fn m10_a_joining_disk_does_not_vote_even_if_no_incarnation_is_recorded_for_it() {
-    let mut cluster = cluster_with_a_disk_recorded_late();
-    cluster.wipe_to_join(3, 31);
-    // A leader that has not recorded the lost disk would send these.
-    let entries = all_entries(cluster.node(1))[..2].to_vec();
-    let append = message(1, 3, 1, append_entries((0, 0), entries, 0));
+    let append = message(1, 3, 2, append_entries((0, 0), all_entries(cluster.node(1)), 0));
     let lineage = cluster.node(1).lineage();
     cluster.step(3, Message { lineage, settings: cluster.node(1).settings_digest(), ..append });
-    let status = cluster.node(3).status();
-    assert_eq!((status.last_index.0, status.configuration.incarnation(NodeId(3))), (2, Incarnation::UNKNOWN));
-    assert!(status.is_replaced);
-    cluster.network.clear();
-    cluster.reconnect();
-    cluster.isolate(1);
-    cluster.tick(3, 11);
-    cluster.tick(2, 30);
-    cluster.settle();
-    cluster.run(60);
-    assert_eq!(cluster.leaders(), [0_u32; 0], "server 2 lacks an entry that servers 1 and 3 have committed");
+    assert_eq!((cluster.log(3), cluster.commit(3), cluster.node(3).status().is_replaced), (vec![1, 2], 0, true));
+    cluster.tick(3, 60);
+    assert_eq!(cluster.node(3).role(), RoleName::Follower);
 }
 
 /// Found on a running cluster: servers without a vote kept redirecting clients to a crashed leader.
@@ -493,24 +430,24 @@ fn receiving_disks(cluster: &mut Cluster, id: u32, event: impl Into<Event>) -> V
 #[test]
 fn m10_a_response_names_the_disk_that_has_asked() {
     let mut cluster = cluster_of_three();
-    let pre_vote = Body::PreVote(PreVote { next_term: Term(2), last_log_index: LogIndex(99), last_log_term: Term(1) });
-    assert_eq!(receiving_disks(&mut cluster, 2, from_disk(31, message(3, 2, 1, pre_vote))), [31]);
+    let pre_vote = Body::PreVote(PreVote { next_term: Term(3), last_log_index: LogIndex(99), last_log_term: Term(2) });
+    assert_eq!(receiving_disks(&mut cluster, 2, from_disk(31, message(3, 2, 2, pre_vote))), [31]);
 }
 
 #[test]
 fn m10_a_request_to_the_leader_names_its_disk_and_no_other() {
     let mut cluster = cluster_of_three();
-    cluster.step(2, from_disk(30, message(3, 2, 1, vote(false))));
+    cluster.step(2, from_disk(30, message(3, 2, 2, vote(false))));
     assert_eq!(receiving_disks(&mut cluster, 2, Event::Forward("x".into())), [10]);
     // Only a faulty server sends a heartbeat in the term of another leader.
-    cluster.step(2, from_disk(30, message(3, 2, 1, heartbeat(0))));
+    cluster.step(2, from_disk(30, message(3, 2, 2, heartbeat(0))));
     assert_ne!(receiving_disks(&mut cluster, 2, Event::Forward("x".into())), [30]);
 }
 
 #[test]
 fn m10_a_follower_accepts_a_leader_whose_new_disk_it_has_not_recorded_yet() {
     let mut cluster = cluster_of_three();
-    cluster.step(2, from_disk(31, message(3, 2, 2, heartbeat(0))));
+    cluster.step(2, from_disk(31, message(3, 2, 3, heartbeat(0))));
     assert_eq!(sent_to(&cluster.step(2, Event::Forward("x".into())), 3).len(), 1);
     assert!(!cluster.notices.contains(&(2, OTHER_DISK)));
 }
@@ -524,31 +461,51 @@ fn m10_a_follower_with_a_leader_does_not_report_the_greeting_of_an_empty_disk() 
 }
 
 #[test]
-fn m12_a_second_leader_records_only_the_disks_of_voters_that_have_elected_it() {
-    let members = Configuration::joint([1, 2, 3].map(NodeId), [], [NodeId(4)]);
-    let hard_state = HardState { current_term: Term(1), ..HardState::default() };
-    let storage = MemStorage::new(members, Incarnation(10)).with_log(hard_state, noops(1..=1, 1)).unwrap();
-    let mut solo = SingleNode::new(Config::new(NodeId(1)), storage);
-    let settings = solo.node.settings_digest();
-    solo.step(Event::Campaign);
-    let responses = [(2, 1, pre_vote_response(2, true)), (3, 2, vote(false)), (4, 2, vote(true)), (2, 2, vote(true))];
-    for (from, term, body) in responses {
-        solo.step(Message { settings, ..from_disk(u64::from(from) * 10, message(from, 1, term, body)) });
-    }
-    assert_eq!([1, 2, 3, 4].map(|id| solo.node.configuration().incarnation(NodeId(id)).0), [10, 20, 0, 0]);
-}
-
-#[test]
-fn m10_a_leader_replaces_only_the_disk_of_a_learner_and_not_during_another_change() {
+fn m10_a_leader_replaces_the_disk_of_a_learner_at_once_but_not_during_another_change() {
     let replace = |id| Event::ReplaceDisk(NodeId(id), Incarnation(99));
     let mut cluster = started(3, 4);
-    assert_eq!(cluster.step(1, replace(3)), [], "a voter");
     assert_eq!(cluster.step(1, replace(4)), [], "no member");
     cluster.step(1, change(&[1, 2, 3], &[4], true));
     assert_eq!(cluster.step(1, replace(4)), [], "the addition is not committed");
     cluster.run(9);
     cluster.step(1, replace(4));
     assert_eq!(recorded(&cluster, 1), [10, 20, 30, 99]);
+}
+
+#[test]
+fn m10_a_voter_gets_another_disk_only_after_its_vacancy_is_committed() {
+    let replace = || Event::ReplaceDisk(NodeId(3), Incarnation(31));
+    let mut cluster = cluster_of_three();
+    cluster.wipe(3, 31);
+    cluster.step(1, replace());
+    assert_eq!(recorded(&cluster, 1), [10, 20, Incarnation::VACANT.0]);
+    assert_eq!(cluster.step(1, replace()), []);
+    cluster.settle();
+    cluster.step(1, replace());
+    assert_eq!(recorded(&cluster, 1), [10, 20, 31]);
+    assert!(configurations(&cluster, 1).iter().all(|held| held.voters() == [1, 2, 3].map(NodeId)));
+}
+
+#[test]
+fn m10_a_leader_vacates_no_seat_before_it_commits_an_entry_of_its_term() {
+    let replace = || Event::ReplaceDisk(NodeId(3), Incarnation(31));
+    let mut cluster = new_leader_with_an_unrecorded_learner();
+    assert_eq!(cluster.step(1, replace()), []);
+    cluster.settle();
+    cluster.step(1, replace());
+    assert_eq!(recorded(&cluster, 1), [10, 20, Incarnation::VACANT.0, 0]);
+}
+
+#[test]
+fn m10_no_disk_counts_for_a_vacant_seat() {
+    let mut cluster = cluster_of_three();
+    cluster.isolate(2);
+    cluster.step(1, Event::ReplaceDisk(NodeId(3), Incarnation(31)));
+    for disk in [30, 31] {
+        assert_eq!(cluster.step(1, from_disk(disk, message(3, 1, 2, accepted(3)))), [OTHER_DISK]);
+    }
+    cluster.run(6);
+    assert_eq!((cluster.log(1).len(), cluster.commit(1)), (3, 2));
 }
 
 /// A further entry would make the target of the transfer lag behind again.
@@ -559,6 +516,6 @@ fn m10_a_leader_records_no_incarnation_during_a_leadership_transfer() {
     cluster.step(1, change(&[1, 2, 3], &[4], true));
     cluster.run(9);
     cluster.step(1, Event::TransferLeadership(NodeId(2)));
-    cluster.step(1, from_disk(40, message(4, 1, 1, heartbeat_response(0))));
+    cluster.step(1, from_disk(40, message(4, 1, 2, heartbeat_response(0))));
     assert_eq!(recorded(&cluster, 1), [10, 20, 30, 0]);
 }

@@ -83,8 +83,8 @@ fn m10_a_delayed_response_of_the_lost_disk_promotes_no_learner() {
     cluster.wipe(2, 21);
     cluster.sync = false;
     cluster.step(1, change(&[1, 2], &[], false));
-    cluster.step(1, from_disk(20, message(2, 1, 1, heartbeat_response(0))));
-    cluster.step(1, from_disk(21, message(2, 1, 1, heartbeat_response(0))));
+    cluster.step(1, from_disk(20, message(2, 1, 2, heartbeat_response(0))));
+    cluster.step(1, from_disk(21, message(2, 1, 2, heartbeat_response(0))));
     cluster.persist(1, usize::MAX);
     cluster.sync = true;
     cluster.run(60);
@@ -160,7 +160,7 @@ fn a_waiting_promotion_survives_a_failed_leadership_transfer() {
     cluster.cut.clear();
     cluster.isolate(3);
     cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    cluster.step(1, from_disk(40, message(4, 1, 1, heartbeat_response(0))));
+    cluster.step(1, from_disk(40, message(4, 1, 2, heartbeat_response(0))));
     cluster.run(30);
     assert_eq!(cluster.leaders(), [1]);
     assert_eq!(configuration(&cluster, 1).voters().len(), 4, "{}", configuration(&cluster, 1));
@@ -266,7 +266,7 @@ fn an_unreachable_new_voter_does_not_depose_the_leader() {
     cluster.step(1, change(&[1, 2], &[], false));
     cluster.tick(1, 100);
     assert_eq!((cluster.leaders(), configuration(&cluster, 1).is_voter(NodeId(2))), (vec![1], false));
-    cluster.step(1, from_disk(20, message(2, 1, 1, accepted(cluster.commit(1)))));
+    cluster.step(1, from_disk(20, message(2, 1, 2, accepted(cluster.commit(1)))));
     assert!(configuration(&cluster, 1).is_joint(), "{}", configuration(&cluster, 1));
     cluster.tick(1, 14);
     assert_eq!(cluster.leaders(), [1]);
@@ -300,7 +300,7 @@ fn a_delayed_acknowledgement_of_the_lost_disk_does_not_count_as_caught_up() {
     cluster.run(6);
     cluster.wipe(3, 31);
     cluster.step(1, change(&[1, 2, 3], &[], true));
-    cluster.step(1, from_disk(30, message(3, 1, 1, accepted(matched))));
+    cluster.step(1, from_disk(30, message(3, 1, 2, accepted(matched))));
     cluster.run(40);
     assert!(!configuration(&cluster, 1).is_voter(NodeId(3)), "{:?}", configuration(&cluster, 1));
     // The solution: remove it and add it again.
@@ -321,7 +321,7 @@ fn m10_a_new_voter_must_have_acknowledged_the_entry_that_added_it() {
     cluster.wipe(2, 21);
     cluster.isolate(2);
     cluster.step(1, change(&[1, 2], &[], false));
-    cluster.step(1, from_disk(20, message(2, 1, 1, heartbeat_response(0))));
+    cluster.step(1, from_disk(20, message(2, 1, 2, heartbeat_response(0))));
     cluster.reconnect();
     cluster.run(100);
     assert_eq!((cluster.leaders(), configuration(&cluster, 1).is_voter(NodeId(2))), (vec![1], false));
@@ -443,7 +443,7 @@ fn m10_a_delayed_response_does_not_promote_an_existing_learner() {
     cluster.isolate(2);
     cluster.step(1, change(&[1], &[2], false));
     cluster.run(2);
-    cluster.step(1, from_disk(20, message(2, 1, 1, heartbeat_response(0))));
+    cluster.step(1, from_disk(20, message(2, 1, 2, heartbeat_response(0))));
     cluster.step(1, change(&[1, 2], &[], false));
     cluster.reconnect();
     cluster.run(200);
@@ -512,7 +512,7 @@ fn m10_a_refusal_names_the_server_that_prevents_the_change() {
 fn a_voter_is_unreachable_after_an_election_timeout() {
     for (ticks, is_silent) in [(14, false), (15, true)] {
         let mut cluster = started(3, 3);
-        cluster.step(1, from_disk(20, message(2, 1, 1, heartbeat_response(0))));
+        cluster.step(1, from_disk(20, message(2, 1, 2, heartbeat_response(0))));
         cluster.isolate(2);
         cluster.run(ticks);
         let actions = cluster.step(1, change(&[1, 2], &[], true));
@@ -558,6 +558,6 @@ fn a_waiting_change_does_not_start_during_a_leadership_transfer() {
     let actions = cluster.step(1, Event::TransferLeadership(NodeId(2)));
     assert!(sent_to(&actions, 2).contains(&Body::TimeoutNow));
     cluster.network.clear();
-    cluster.step(1, from_disk(20, message(2, 1, 1, heartbeat_response(0))));
+    cluster.step(1, from_disk(20, message(2, 1, 2, heartbeat_response(0))));
     assert!(!configuration(&cluster, 1).is_joint());
 }

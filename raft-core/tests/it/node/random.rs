@@ -41,14 +41,13 @@ fn script(
     })
 }
 
-/// The first commands: empty nodes, which must not campaign before their discovery. It lasts up to two election
-/// timeouts.
+/// The first commands: empty nodes, which must not campaign before they have founded their cluster.
 fn empty_nodes(nodes: u32, voters: u32, seed: u64, limits: &str) -> String {
     let setup = format!("nodes {nodes} voters {voters}\nseed {seed}\nincarnations\nlimits discovery=30 {limits}");
-    setup + "\ncampaign 1\nexpect undelivered 0"
+    setup + "\ncampaign 1\nexpect not sent 1->2 t0 PreVote"
 }
 
-/// Like [`empty_nodes`]. The nodes then greet each other, and elect node 1.
+/// Like [`empty_nodes`]. The nodes then found their cluster, and elect node 1.
 fn start(nodes: u32, voters: u32, seed: u64, limits: &str) -> String {
     empty_nodes(nodes, voters, seed, limits) + "\nrun 1\nelect 1"
 }
@@ -96,7 +95,7 @@ fn event_or_change(nodes: u32) -> impl Strategy<Value = String> {
 }
 
 fn three_nodes() -> impl Strategy<Value = RandomScript> {
-    // The discovery uses up many events, so half of the scripts begin after it.
+    // The founding uses up many events, so half of the scripts begin after it.
     let start =
         (any::<u64>(), 0..=1).prop_map(|(seed, ticks)| format!("{}\nrun {ticks}", empty_nodes(3, 3, seed, LIMITS)));
     script(start, event(3))

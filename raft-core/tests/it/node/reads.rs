@@ -419,7 +419,7 @@ fn m10_the_request_of_another_disk_gets_no_response() {
     cluster.run(HEARTBEAT_INTERVAL);
     let lineage = cluster.node(1).lineage();
     let settings = cluster.node(1).settings_digest();
-    let request = |disk| Message { lineage, settings, from_incarnation: disk, ..message(2, 1, 1, read_index(1, 1)) };
+    let request = |disk| Message { lineage, settings, from_incarnation: disk, ..message(2, 1, 2, read_index(1, 1)) };
     assert_eq!(responses(&cluster.step(1, request(Incarnation(21)))), []);
     assert_eq!(responses(&cluster.step(1, request(Incarnation(20)))), [(2, 1, 1)]);
 }

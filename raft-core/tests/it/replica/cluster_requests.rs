@@ -1,7 +1,7 @@
 //! Membership requests, removal and rejoin.
 
 use raft_core::config::MembershipChange;
-use raft_core::error::{Obstacle, PeerFault, Refusal, RejoinDelay, StartError};
+use raft_core::error::{InitRefusal, Obstacle, PeerFault, Refusal, RejoinDelay, StartError};
 use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Limits, Outcome};
 use raft_core::status::{MemberRole, Notice, Readiness, RoleName};
@@ -269,7 +269,7 @@ fn m10_an_empty_disk_waits_if_the_transport_cannot_confirm_its_address() {
 }
 
 #[test]
-fn m12_a_leader_without_a_lineage_steps_down_for_the_address_of_a_member_with_data() {
+fn m12_an_empty_server_adopts_the_lineage_from_the_address_of_a_member_with_data() {
     let mut old = Servers::new();
     // A server that campaigns announces its address.
     old.cut = Some(3);
@@ -277,12 +277,10 @@ fn m12_a_leader_without_a_lineage_steps_down_for_the_address_of_a_member_with_da
     let address = old.sent.iter().rfind(|message| (message.from.0, message.to.0) == (3, 1)).unwrap();
 
     let mut wiped = Servers::stopped(|_| Sum::default());
-    // The leader keeps its no-op, and commits nothing.
-    wiped.is_lost = |message| matches!(message.body, Body::AppendEntries(_));
-    let mut wiped = wiped.started();
+    wiped.start(1, Some(empty_storage(11)), |_| ());
     assert!(!wiped[1].node().lineage().is_known());
     wiped.deliver(address.clone());
-    assert_eq!((wiped[1].node().role(), wiped[1].node().lineage()), (RoleName::Follower, old[3].node().lineage()));
+    assert_eq!(wiped[1].node().lineage(), old[3].node().lineage());
 }
 
 #[test]
@@ -434,11 +432,11 @@ fn n10_a_follower_no_longer_reports_other_initial_members_once_the_cluster_exist
     let mut servers = Servers::stopped(|_| Sum::default());
     let longer_list = Configuration::new([1, 2, 3, 4].map(NodeId));
     servers.start(2, None, |_| ());
-    servers.start(3, Some(MemStorage::new(longer_list, Incarnation(33))), |_| ());
+    servers.start(4, Some(MemStorage::new(longer_list, Incarnation(33))), |_| ());
     servers.run(10);
     assert_eq!(servers[2].status().refused.len(), 1);
-    servers.stop(3);
-    servers.start(1, None, |_| ());
+    servers.stop(4);
+    [1, 3].into_iter().for_each(|id| servers.start(id, None, |_| ()));
     servers.run_until(|servers| servers[2].node().leader().is_some());
     assert_eq!(servers.call(1, transfer(Some(1))), Outcome::Done);
     servers.run(10);
@@ -470,7 +468,10 @@ fn a_server_remembers_that_it_has_joined() {
         let storage = servers.stop(id);
         servers.start(id, Some(storage), |_| ());
     }
-    assert!(servers[3].status().is_replaced, "it is not the initial member with this id");
+    (1..=2).for_each(|id| servers.start(id, None, |_| ()));
+    servers.run(200);
+    assert_eq!(servers.count(1, &Notice::FoundingBlocked(InitRefusal::AwaitsInit(NodeId(3)))), 1);
+    assert_eq!(servers[3].status().last_index.0, 0, "it is not the initial member with this id");
 }
 
 #[test]
@@ -502,7 +503,7 @@ fn a7_only_a_new_cluster_needs_all_initial_members() {
     assert_eq!((servers[1].status().term, servers.count(1, &Notice::MemberAwaited { peer: NodeId(3) })), (Term(0), 1));
 
     // Server 3 responds, but receives no entry. It later votes without having reached server 2 again.
-    servers.is_lost = |message| message.to == NodeId(3) && !matches!(message.body, Body::Greeting(_));
+    servers.is_lost = |message| message.to == NodeId(3) && !message.body.is_greeting();
     servers.start(3, None, |_| ());
     servers.run(200);
     servers.stop(2);

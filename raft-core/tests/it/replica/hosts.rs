@@ -6,7 +6,7 @@ use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Config, Event, GroupId, LogIndex, NodeId, StateMachine as _};
 
-use crate::support::servers::{Servers, poll_and_apply};
+use crate::support::servers::{Servers, empty_storage, poll_and_apply};
 use crate::support::sum::Sum;
 
 const GROUP: GroupId = GroupId(7);
@@ -42,18 +42,21 @@ fn m12_empty_servers_create_no_group_that_a_member_has_closed_or_deleted() {
 
 #[test]
 fn a_closed_member_does_not_keep_a_late_one_from_voting() {
-    let mut servers = two_empty_servers([1, 3]);
-    servers.converge();
+    let mut servers = Servers::new();
     servers.stop(3);
     servers.restart(1);
-    servers.start(2, None, |_| ());
+    // Server 2 has the recorded disk, but no entry has reached it yet.
+    let late = empty_storage(servers[2].status().incarnation.0);
+    servers.start(2, Some(late), |_| ());
     assert!(elects_beside(&mut servers, &mut Groups::new([GROUP], [])));
 }
 
 #[test]
 fn no_message_creates_a_group() {
     let mut host = Groups::new([], []);
-    assert!(elects_beside(&mut two_empty_servers([1, 2]), &mut host));
+    let mut servers = two_empty_servers([1, 2]);
+    assert!(!elects_beside(&mut servers, &mut host));
+    assert_eq!(servers.take_notices(1), [Notice::MemberAwaited { peer: NodeId(3) }]);
     assert_eq!(host.stored().count(), 0);
     assert_eq!(host.begin_delete(GROUP, true), Err(GroupError::NotFound { group: GROUP }));
 }

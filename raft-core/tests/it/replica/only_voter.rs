@@ -25,7 +25,7 @@ fn the_only_voter_leads_right_after_an_init() {
     let mut servers = Servers::stopped(|_| Sum::default());
     let disk = MemStorage::new(Configuration::new([]), Incarnation(1));
     servers.start(1, Some(disk), |config| config.addresses.retain(|id, _| *id == NodeId(1)));
-    servers[1].init(Vec::new()).unwrap();
+    servers[1].init(None).unwrap();
     servers.settle();
     assert_eq!(servers[1].node().role(), RoleName::Leader);
 }
@@ -39,7 +39,7 @@ fn a_lease_does_not_delay_the_only_voter_of_an_initialized_cluster() {
         config.lease = Some(LEASE);
     };
     servers.start(1, Some(MemStorage::new(Configuration::new([]), Incarnation(1))), options);
-    servers[1].init(Vec::new()).unwrap();
+    servers[1].init(None).unwrap();
     servers.converge();
 
     let disk = servers.stop(1);

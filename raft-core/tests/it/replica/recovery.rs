@@ -369,14 +369,15 @@ fn m12_empty_servers_create_no_cluster_while_a_damaged_one_waits() {
     let disk = |id: u32| storage_on(Incarnation(id.into()), 3, &[], 0);
     let empty = |id| replica(config(id), Limits::default(), disk(id)).unwrap();
     let mut servers = Servers::with_damaged([empty(1), empty(2)], recovery(3, 3, files((4, 6))));
-    let has_leader = |servers: &Servers| servers.running.values().any(|server| server.status().leader.is_some());
+    let may_stand_in = |servers: &Servers| servers[1].node().stalled_founding().is_some();
     servers.run(30 * T);
-    assert!(!has_leader(&servers));
+    assert!(!may_stand_in(&servers));
     assert_eq!(servers.take_notices(1), [Notice::PeerRepairing { peer: NodeId(3) }]);
     servers.is_lost = |message| message.to == NodeId(3);
     servers.run(30 * T);
-    assert!(!has_leader(&servers), "its own requests also show that it may have data");
+    assert!(!may_stand_in(&servers), "its own requests also show that it may have data");
     servers.damaged.clear();
     servers.run(30 * T);
-    assert!(has_leader(&servers), "a server that does not respond at all is not awaited forever");
+    assert!(may_stand_in(&servers), "only a server that does not respond at all counts as absent");
+    assert_eq!([1, 2].map(|id| servers[id].status().last_index.0), [0; 2]);
 }

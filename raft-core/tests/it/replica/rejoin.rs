@@ -8,6 +8,7 @@ use raft_core::storage::{FormerMembership, Incarnation};
 use raft_core::{Bytes, Configuration, MemStorage, Message, NodeId, Storage as _};
 
 use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
+use crate::support::founders::promised_disk;
 use crate::support::servers::{Servers, add, address, transfer};
 
 /// Long enough for a whole rejoin, and for the report of a delay.
@@ -24,6 +25,14 @@ fn add_learner(id: u32) -> ClusterRequest {
 fn voters() -> Servers {
     let mut servers = Servers::new();
     servers[1].transport_mut().confirms_addresses = true;
+    servers
+}
+
+/// Like [`voters`], but server 2 runs release 0.4.0. A voter therefore gets its new disk as a learner.
+fn mixed_releases() -> Servers {
+    let mut servers = voters();
+    servers.roll_back(2);
+    servers.run(HEARTBEAT_INTERVAL);
     servers
 }
 
@@ -197,7 +206,7 @@ fn m10_the_leader_refuses_a_new_disk_during_a_leadership_transfer() {
 
 #[test]
 fn m10_a_server_that_catches_up_slowly_reports_no_delay_and_asks_for_no_vote() {
-    let mut servers = voters();
+    let mut servers = mixed_releases();
     servers.is_lost = |message| is_append_to(message, 3);
     servers.reset(3, true);
     servers.run(LONG_WAIT);
@@ -244,7 +253,7 @@ fn m10_a_removal_cancels_no_rejoin_that_the_leader_has_never_accepted() {
 
 /// Resets server 3, and runs until it only lacks its vote. Its membership requests are lost.
 fn awaiting_promotion() -> Servers {
-    let mut servers = voters();
+    let mut servers = mixed_releases();
     servers.is_lost = |message| message.from == NodeId(3) && mentions(message, "request");
     servers.reset(3, true);
     servers.run(LONG_WAIT);
@@ -303,8 +312,8 @@ fn record_introductions(servers: &mut Servers) -> Vec<Message> {
 
 #[test]
 fn m10_a_late_introduction_of_the_old_disk_does_not_leave_a_voter_a_learner() {
-    for delay in 0..3 * ELECTION_TIMEOUT {
-        let mut servers = voters();
+    for (delay, start) in (0..3 * ELECTION_TIMEOUT).flat_map(|delay| [voters, mixed_releases].map(|it| (delay, it))) {
+        let mut servers = start();
         let late = record_introductions(&mut servers);
         servers.join(3);
         servers.run(delay);
@@ -315,7 +324,7 @@ fn m10_a_late_introduction_of_the_old_disk_does_not_leave_a_voter_a_learner() {
 
 #[test]
 fn m10_a_late_response_does_not_promote_a_server_that_was_added_again_as_a_learner() {
-    let mut servers = voters();
+    let mut servers = mixed_releases();
     lose_disk(&mut servers);
     let late = servers.sent.iter().find(|message| mentions(message, "replace disk: Ok")).unwrap().clone();
     servers.cut = Some(3);
@@ -350,4 +359,11 @@ fn m10_a_rejoining_voter_is_added_again_although_the_leader_gets_none_of_its_req
         servers.run(LONG_WAIT);
         assert_rejoins_as(&mut servers, role);
     }
+}
+
+#[test]
+fn m12_a_promise_does_not_keep_a_server_from_rejoining() {
+    let mut servers = voters();
+    servers.start(3, Some(promised_disk(33)), |_| ());
+    assert_rejoins_as(&mut servers, MemberRole::Voter);
 }

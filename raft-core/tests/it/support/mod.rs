@@ -6,6 +6,7 @@ pub use raft_script::cluster;
 pub mod controlled_storage;
 pub mod faulty_database;
 pub mod faulty_storage;
+pub mod founders;
 pub mod messages;
 pub mod outbox;
 pub mod servers;

@@ -1,0 +1,202 @@
+//! The storages that release 0.4.0 has left, and the greetings that it exchanges.
+
+use raft_core::config::SharedSettings;
+use raft_core::error::{InitRefusal, StorageError};
+use raft_core::internals::Greeting28;
+use raft_core::message::Body;
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::{HardState, Incarnation, LineageId, WriteOp};
+use raft_core::{Action, Configuration, Entry, Event, LogIndex, MemStorage, Message, NodeId, Payload, Term};
+use raft_suite::internals::{Cluster, all_entries};
+use raft_typed::codec;
+
+use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
+use crate::support::founders::{DISCOVERY_TICKS, config, disk, new_cluster, notices, votes_of_3, with_data};
+use crate::support::messages::message;
+
+/// The id that release 0.4.0 gives a lineage whose first configuration records the disks 1 and 2.
+const LINEAGE: LineageId = LineageId(0xbcd9_dbb4_9673_066b);
+
+/// The first leader's no-op, and its configuration with the disks of the servers 1 and 2.
+fn first_entries(disks: [u64; 2]) -> Vec<Entry> {
+    let members = Configuration::new([1, 2, 3].map(NodeId))
+        .with_incarnation(NodeId(1), Incarnation(disks[0]))
+        .with_incarnation(NodeId(2), Incarnation(disks[1]));
+    let payloads = [Payload::Noop, Payload::Configuration(members.to_bytes().into())];
+    (1..).zip(payloads).map(|(index, payload)| Entry { index: LogIndex(index), term: Term(1), payload }).collect()
+}
+
+fn stored(incarnation: u64, term: u64, lineage: LineageId, entries: &[Entry]) -> MemStorage {
+    let hard_state = HardState { current_term: Term(term), lineage, ..HardState::default() };
+    disk(3, incarnation).with_log(hard_state, entries.to_vec()).unwrap()
+}
+
+/// Servers 1 and 2 have created a cluster, and have never recorded the disk of server 3.
+fn upgraded(third: MemStorage) -> Cluster {
+    let mut cluster = Cluster::empty();
+    (1..=2).for_each(|id| cluster.add(config(id), stored(id.into(), 1, LINEAGE, &first_entries([1, 2]))));
+    cluster.add(config(3), third);
+    cluster
+}
+
+/// The states in which release 0.4.0 may have left server 3, and whether its entries belong to another beginning.
+fn unrecorded_disks() -> [(&'static str, MemStorage, bool); 6] {
+    let entries = first_entries([1, 2]);
+    [
+        ("the whole log", stored(3, 1, LINEAGE, &entries), false),
+        ("both entries without an id", stored(3, 1, LineageId::UNKNOWN, &entries), false),
+        ("the no-op without an id", stored(3, 1, LineageId::UNKNOWN, &entries[..1]), true),
+        ("the entries of an abandoned start", stored(3, 1, LineageId::UNKNOWN, &first_entries([11, 12])), true),
+        ("an adopted lineage in term 0", stored(3, 0, LINEAGE, &[]), false),
+        ("nothing", disk(3, 3), false),
+    ]
+}
+
+#[test]
+fn a_voter_whose_disk_was_never_recorded_gets_its_vote_from_the_next_leader() {
+    for (state, third, must_discard) in unrecorded_disks() {
+        let mut cluster = upgraded(third);
+        cluster.steps = Some(Vec::new());
+        cluster.run(1);
+        cluster.elect(1);
+        cluster.run(2 * HEARTBEAT_INTERVAL);
+        assert_eq!(cluster.node(3).lineage(), LINEAGE, "{state}");
+        assert_eq!(all_entries(cluster.node(3)), all_entries(cluster.node(1)), "{state}");
+        assert_eq!(cluster.node(3).configuration().incarnation(NodeId(3)), Incarnation(3), "{state}");
+        let mut actions = cluster.steps.take().unwrap().into_iter().flat_map(|step| step.actions);
+        let has_discarded =
+            actions.any(|it| matches!(it, Action::Persist(write) if matches!(write.op, WriteOp::Truncate(_))));
+        assert_eq!(has_discarded, must_discard, "{state}");
+
+        cluster.down.insert(1);
+        cluster.run(4 * ELECTION_TIMEOUT);
+        let leader = cluster.node(3).leader().unwrap();
+        cluster.propose(leader.0, "x");
+        cluster.settle();
+        assert_eq!(cluster.applied[1..], [["x"]; 2], "{state}");
+    }
+}
+
+#[test]
+fn m10_an_unrecorded_disk_does_not_campaign_and_only_votes_for_a_candidate_that_names_it() {
+    for (named, is_granted) in [(0, false), (3, true)] {
+        for (state, third, _) in unrecorded_disks() {
+            let mut cluster = upgraded(third);
+            cluster.tick(3, 4 * ELECTION_TIMEOUT);
+            assert_eq!(cluster.node(3).role(), RoleName::Follower, "{state}");
+            assert_eq!(votes_of_3(&mut cluster, named, (1, 2)), [is_granted; 2], "{state}");
+        }
+    }
+}
+
+/// Server 3 may have committed entries together with server 1, on a disk that it has since lost.
+#[test]
+fn m10_a_joining_disk_does_not_vote_even_if_no_incarnation_is_recorded_for_it() {
+    let mut cluster = upgraded(stored(31, 1, LINEAGE, &first_entries([1, 2])));
+    cluster.down.insert(1);
+    cluster.run(10 * ELECTION_TIMEOUT);
+    assert_eq!((cluster.leaders(), cluster.term(2)), (vec![], 1));
+}
+
+#[test]
+fn an_unfinished_first_start_of_release_0_4_0_waits_and_reports_why() {
+    let entries = first_entries([1, 2]);
+    for length in 0..=2 {
+        let mut cluster: Cluster = Cluster::empty();
+        (1..=3).for_each(|id| cluster.add(config(id), stored(id.into(), 1, LineageId::UNKNOWN, &entries[..length])));
+        cluster.run(2 * DISCOVERY_TICKS);
+        assert_eq!((cluster.leaders(), cluster.log(1).len()), (vec![], length));
+        let blocked = notices(&cluster, 1, |notice| matches!(notice, Notice::FoundingBlocked(_)));
+        assert_eq!(blocked[0], Notice::FoundingBlocked(InitRefusal::UnfinishedStart(NodeId(1))), "{length} entries");
+    }
+}
+
+/// Runs the servers 1 and 2, while server 3 responds to greetings like release 0.4.0. Returns all messages for it.
+fn run_beside_release_0_4_0(cluster: &mut Cluster, is_empty: bool) -> Vec<Body> {
+    let mut received = Vec::new();
+    for _ in 0..2 * DISCOVERY_TICKS {
+        (1..=2).for_each(|id| cluster.tick(id, 1));
+        while let Some(next) = cluster.network.first().cloned() {
+            if next.to != NodeId(3) {
+                cluster.deliver(0);
+                continue;
+            }
+            cluster.network.remove(0);
+            if let Body::Greeting28(greeting) = &next.body {
+                let greeting = Greeting28 { is_response: true, is_empty, receiver: None, ..(**greeting).clone() };
+                let response = message(3, next.from.0, 0, Body::Greeting28(Box::new(greeting)));
+                cluster.step(next.from.0, Message { from_incarnation: Incarnation(3), ..response });
+            }
+            received.push(next.body);
+        }
+    }
+    received
+}
+
+#[test]
+fn a_first_start_with_mixed_releases_waits_and_reports_why() {
+    let mut cluster = new_cluster(|_| ());
+    let received = run_beside_release_0_4_0(&mut cluster, true);
+    assert!(!received.is_empty() && received.iter().all(|body| matches!(body, Body::Greeting28(_))), "{received:?}");
+    assert_eq!((cluster.log(1), cluster.node(1).stalled_founding().is_some()), (vec![], false));
+    let blocked = notices(&cluster, 1, |notice| matches!(notice, Notice::FoundingBlocked(_)));
+    assert_eq!(blocked, [Notice::FoundingBlocked(InitRefusal::OlderRelease(NodeId(3)))]);
+}
+
+#[test]
+fn a_member_of_release_0_4_0_is_greeted_once_and_only_in_its_own_protocol() {
+    let mut cluster = with_data();
+    (1..=2).for_each(|id| cluster.crash(id, 0));
+    let mut received = run_beside_release_0_4_0(&mut cluster, false);
+    assert_eq!(cluster.leaders().len(), 1);
+    received.retain(Body::is_greeting);
+    assert!(matches!(received[..], [Body::Greeting28(_), Body::Greeting28(_)]), "{received:?}");
+}
+
+#[test]
+fn a_greeting_of_release_0_4_0_gets_a_response_in_its_own_protocol_even_from_a_halted_server() {
+    for is_halted in [false, true] {
+        let mut cluster = with_data();
+        if is_halted {
+            cluster.step(1, Event::WriteFailed(StorageError::Io { what: "gone".into() }));
+        }
+        cluster.network.clear();
+        cluster.step(1, message(3, 1, 0, Body::Greeting28(Box::new(sample_greeting()))));
+        let [Message { body: Body::Greeting28(response), .. }] = &cluster.network[..] else {
+            panic!("{:?}", cluster.network)
+        };
+        assert_eq!((response.is_response, response.is_empty, response.receiver), (true, false, Some(Incarnation(3))));
+    }
+}
+
+fn sample_greeting() -> Greeting28 {
+    let mut settings = SharedSettings::default();
+    settings.set("a", "b");
+    let initial_members = vec![NodeId(1), NodeId(2)];
+    Greeting28 { is_response: false, is_empty: true, initial_members, receiver: Some(Incarnation(9)), settings }
+}
+
+#[test]
+fn a_greeting_of_protocol_28_has_the_bytes_of_release_0_4_0() {
+    let greeting = Message {
+        lineage: LineageId(5),
+        settings: 6,
+        from_incarnation: Incarnation(7),
+        to_incarnation: Incarnation(8),
+        ..message(1, 2, 0, Body::Greeting28(Box::new(sample_greeting())))
+    };
+    let expected = [
+        "01000000 02000000 0000000000000000", // From, to, term.
+        "0500000000000000 0600000000000000 0700000000000000 0800000000000000", // Lineage, settings, disks.
+        "0e000000 00 01",                     // Variant, is_response, is_empty.
+        "0200000000000000 01000000 02000000", // Initial members.
+        "01 0900000000000000",                // Receiver.
+        "0100000000000000 0100000000000000 61 0100000000000000 62", // Settings.
+    ];
+    let bytes = codec::encode(&greeting);
+    assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), expected.concat().replace(' ', ""));
+    assert_eq!(codec::decode(&bytes), Ok(greeting));
+
+    // The last variant of release 0.4.0 keeps its number too.
+    assert_eq!(codec::encode(&Body::Receiving), [19, 0, 0, 0]);
+}

@@ -1,0 +1,93 @@
+//! A cluster can't grow while its only voter would found a second one after losing its disk (fault M12).
+
+use raft_core::config::MembershipChange;
+use raft_core::error::Refusal;
+use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::{Config, NodeId};
+
+use crate::support::founders::disk;
+use crate::support::servers::{Servers, add, address};
+use crate::support::sum::Sum;
+
+const REFUSED: Outcome = Outcome::Refused(Refusal::FoundsAlone { id: NodeId(1) });
+
+fn list_only_itself(config: &mut Config) {
+    let own = config.id;
+    config.addresses.retain(|id, _| *id == own);
+}
+
+/// Server 1 has founded a cluster alone, and server 2 waits to join it.
+fn alone() -> Servers {
+    let mut servers = Servers::stopped(|_| Sum::default());
+    servers.start(1, Some(disk(1, 1)), list_only_itself);
+    servers.converge();
+    servers.start(2, Some(disk(0, 2)), list_only_itself);
+    servers
+}
+
+/// Like [`alone`], but server 2 is a learner.
+fn with_learner() -> Servers {
+    let mut servers = alone();
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(2), address: address(2) }), Outcome::Done);
+    servers.converge();
+    servers
+}
+
+fn set_voters(ids: &[u32]) -> ClusterRequest {
+    let voters = ids.iter().copied().map(NodeId).collect();
+    let addresses = vec![(NodeId(2), address(2))];
+    ClusterRequest::SetMembers(MembershipChange { voters, learners: Vec::new(), catch_up: true, addresses })
+}
+
+#[test]
+fn m12_a_sole_founder_adds_no_voter() {
+    for change in [add(2), set_voters(&[1, 2]), set_voters(&[2])] {
+        let mut servers = alone();
+        assert_eq!(servers.call(1, change), REFUSED);
+        assert_eq!(servers.members(1), "1");
+    }
+}
+
+#[test]
+fn m12_a_sole_founder_adds_a_learner_but_does_not_promote_it() {
+    let mut servers = with_learner();
+    for on in [1, 2] {
+        for change in [ClusterRequest::Promote { id: NodeId(2) }, add(2), set_voters(&[1, 2])] {
+            assert_eq!(servers.call(on, change), REFUSED);
+        }
+    }
+    assert_eq!(servers.members(1), "1, learners 2");
+}
+
+#[test]
+fn m12_a_sole_founder_grows_after_a_restart_with_join_or_a_longer_list() {
+    let options: [fn(&mut Config); 3] = [
+        |config| config.is_initial_member = false,
+        |config| drop(config.addresses.insert(NodeId(2), address(2))),
+        |config| config.joins_after_loss = true,
+    ];
+    for option in options {
+        let mut servers = alone();
+        let storage = servers.stop(1);
+        servers.start(1, Some(storage), |config| {
+            list_only_itself(config);
+            option(config);
+        });
+        assert_eq!(servers.call(1, add(2)), Outcome::Done);
+        assert_eq!(servers.members(1), "1,2");
+    }
+}
+
+/// `Servers` checks each message for an older server.
+#[test]
+fn a_server_of_release_0_4_0_gets_no_refusal_that_it_cannot_decode() {
+    let mut servers = alone();
+    servers.older.push(2);
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(2), address: address(2) }), Outcome::Done);
+    servers.converge();
+    let request = servers.request(2, ClusterRequest::Promote { id: NodeId(2) });
+    servers.run(100);
+    assert_ne!(servers.outcomes.get(&request), Some(&Outcome::Done));
+    assert!(servers.sent.iter().any(|message| format!("{message:?}").contains("ChangeInProgress")));
+    assert_eq!(servers.members(1), "1, learners 2");
+}

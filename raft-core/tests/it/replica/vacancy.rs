@@ -1,0 +1,198 @@
+//! A voter that has lost its disk keeps its seat, unless a server of release 0.4.0 takes part (fault M10). Server 1
+//! leads, and server 3 gets a new disk.
+
+use raft_core::error::{Refusal, RejoinDelay};
+use raft_core::message::Body;
+use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::status::{MemberRole, Notice, Readiness};
+use raft_core::storage::Incarnation;
+use raft_core::{NodeId, Storage as _};
+
+use crate::support::cluster::ELECTION_TIMEOUT;
+use crate::support::servers::{Servers, transfer};
+
+/// Long enough for a whole rejoin, and for the report of a delay.
+const LONG_WAIT: u32 = 20 * ELECTION_TIMEOUT;
+
+const VACANT: Incarnation = Incarnation::VACANT;
+
+/// Three voters whose transports confirm addresses.
+fn voters() -> Servers {
+    let mut servers = Servers::new();
+    (1..=3).for_each(|id| servers[id].transport_mut().confirms_addresses = true);
+    servers
+}
+
+fn disk_of_3(servers: &Servers) -> Incarnation {
+    servers[3].status().incarnation
+}
+
+/// Whether member 3 votes, and its disk, in each configuration of a server's log.
+fn seats(servers: &Servers, on: u32) -> Vec<(bool, Incarnation)> {
+    let configurations = servers[on].node().storage().configurations().unwrap();
+    configurations.iter().map(|(_, it)| (it.is_voter(NodeId(3)), it.incarnation(NodeId(3)))).collect()
+}
+
+fn run_until_rejoined(servers: &mut Servers) {
+    servers.run_until(|servers| {
+        let is_recorded = seats(servers, 3).last() == Some(&(true, disk_of_3(servers)));
+        is_recorded && !servers[3].is_rejoining()
+    });
+}
+
+/// Runs until the leader has vacated the seat, and then cuts off server 3.
+fn vacated() -> Servers {
+    let mut servers = voters();
+    servers.join(3);
+    servers.run_until(|servers| seats(servers, 1).last() == Some(&(true, VACANT)));
+    servers.cut = Some(3);
+    servers
+}
+
+#[test]
+fn m10_a_voter_gets_its_new_disk_by_way_of_a_vacant_seat() {
+    let losses: [fn(&mut Servers); 3] =
+        [|servers| servers.join(3), |servers| servers.start(3, None, |_| ()), |servers| servers.reset(3, true)];
+    for lose_disk in losses {
+        let mut servers = voters();
+        let old = disk_of_3(&servers);
+        lose_disk(&mut servers);
+        run_until_rejoined(&mut servers);
+        assert_eq!(seats(&servers, 1), [(true, old), (true, VACANT), (true, disk_of_3(&servers))]);
+        servers.stop(2);
+        assert_eq!(servers.increment(1, 1), 1);
+    }
+}
+
+#[test]
+fn m10_a_vacant_seat_is_reported_as_a_replaced_disk() {
+    let servers = vacated();
+    assert_eq!([1, 2].map(|on| servers.role(on, 3)), [Some(MemberRole::Replaced); 2]);
+    assert_ne!(servers[3].status().readiness, Readiness::Ready);
+}
+
+#[test]
+fn m10_a_second_wipe_at_any_moment_leaves_a_voter() {
+    let mut ticks = 0;
+    loop {
+        let mut servers = voters();
+        servers.join(3);
+        servers.run(ticks);
+        let had_rejoined = servers.count(3, &Notice::Rejoined) == 1;
+        servers.join(3);
+        run_until_rejoined(&mut servers);
+        assert!(seats(&servers, 1).iter().all(|(is_voter, _)| *is_voter), "after {ticks} ticks");
+        servers.stop(2);
+        assert_eq!(servers.increment(1, 1), 1, "after {ticks} ticks");
+        if had_rejoined {
+            return;
+        }
+        ticks += 1;
+    }
+}
+
+#[test]
+fn m10_a_seat_is_not_vacated_without_a_quorum_of_the_other_voters() {
+    let mut servers = voters();
+    assert_eq!(servers.call(1, ClusterRequest::Remove { id: NodeId(2) }), Outcome::Done);
+    servers.stop(2);
+    let before = seats(&servers, 1);
+    servers.reset(3, true);
+    servers.run(LONG_WAIT);
+    assert_eq!(seats(&servers, 1), before);
+}
+
+/// The leader still leads for a moment after its last other voter has fallen silent.
+#[test]
+fn m10_a_leader_that_is_losing_its_quorum_vacates_no_seat() {
+    for delay in 0..ELECTION_TIMEOUT {
+        let mut servers = voters();
+        let before = seats(&servers, 1);
+        servers.stop(2);
+        servers.run(delay);
+        servers.reset(3, true);
+        servers.run(4 * ELECTION_TIMEOUT);
+        assert_eq!(seats(&servers, 1), before, "after {delay} ticks");
+    }
+}
+
+#[test]
+fn m10_a_new_leader_changes_no_seat_before_it_commits_an_entry_of_its_term() {
+    let mut servers = vacated();
+    servers.is_lost = |message| message.from == NodeId(2) && matches!(message.body, Body::AppendEntries(_));
+    servers.request(1, transfer(Some(2)));
+    servers.run_until(|servers| servers[1].node().leader() == Some(NodeId(2)));
+    servers.cut = None;
+    servers.run(LONG_WAIT);
+    assert_eq!(seats(&servers, 2).last(), Some(&(true, VACANT)));
+    assert_eq!(servers.count(3, &Notice::RejoinDelayed(RejoinDelay::Refused(Refusal::NoCommitInTerm))), 1);
+    servers.is_lost = |_| false;
+    run_until_rejoined(&mut servers);
+}
+
+#[test]
+fn m10_a_new_leader_fills_the_vacancy_of_its_predecessor() {
+    let mut servers = vacated();
+    let old = seats(&servers, 1)[0];
+    for id in [1, 2] {
+        servers.restart(id);
+        servers[id].transport_mut().confirms_addresses = true;
+    }
+    servers.run_only(&[1], ELECTION_TIMEOUT);
+    servers.run_only(&[2], 4 * ELECTION_TIMEOUT);
+    assert_eq!(servers.call(2, transfer(Some(2))), Outcome::Done);
+    servers.cut = None;
+    run_until_rejoined(&mut servers);
+    assert_eq!(seats(&servers, 2), [old, (true, VACANT), (true, disk_of_3(&servers))]);
+}
+
+/// Runs until server 3 has rejoined, and checks that it was a learner in between.
+#[track_caller]
+fn assert_rejoins_by_demotion(servers: &mut Servers, old: Incarnation) {
+    run_until_rejoined(servers);
+    let new = disk_of_3(servers);
+    let mut seats = seats(servers, 1);
+    seats.dedup();
+    assert_eq!(seats, [(true, old), (false, old), (false, new), (true, new)]);
+}
+
+#[test]
+fn m10_a_voter_is_demoted_and_promoted_if_a_member_or_the_new_disk_speaks_protocol_28() {
+    for older in [2, 3] {
+        let mut servers = voters();
+        let old = disk_of_3(&servers);
+        servers.roll_back(older);
+        servers.converge();
+        servers.join(3);
+        assert_rejoins_by_demotion(&mut servers, old);
+    }
+}
+
+/// The first request of a server that was reset already names its old disk, and release 0.4.0 doesn't greet after a
+/// start.
+#[test]
+fn m10_a_leader_does_not_rely_on_a_greeting_from_before_a_rollback() {
+    for delay in 0..3 {
+        let mut servers = voters();
+        let old = disk_of_3(&servers);
+        servers.cut = Some(3);
+        servers.roll_back(2);
+        servers.run(2 * ELECTION_TIMEOUT + delay);
+        servers.reset(3, true);
+        servers.cut = None;
+        assert_rejoins_by_demotion(&mut servers, old);
+    }
+}
+
+#[test]
+fn m10_seats_are_vacated_again_once_the_last_member_is_upgraded() {
+    let mut servers = voters();
+    let old = disk_of_3(&servers);
+    servers.roll_back(2);
+    servers.converge();
+    servers.older.clear();
+    servers.restart(2);
+    servers.join(3);
+    run_until_rejoined(&mut servers);
+    assert_eq!(seats(&servers, 1), [(true, old), (true, VACANT), (true, disk_of_3(&servers))]);
+}
