@@ -52,9 +52,14 @@ impl ModelDisk {
     pub(crate) fn crash(mut self, also: usize, defect: Defect) -> Self {
         self.persist(also);
         let mut storage = self.storage.durable().clone().reopen();
-        if defect == Defect::ForgetsVote {
-            let term = HardState { voted_for: None, ..storage.hard_state().unwrap() };
-            storage.write(Write { id: WriteId(1), op: WriteOp::HardState(term) }).unwrap();
+        let stored = storage.hard_state().unwrap();
+        let remembered = match defect {
+            Defect::ForgetsVote => HardState { voted_for: None, ..stored },
+            Defect::ForgetsPromise => HardState { lineage: stored.adopted_lineage(), ..stored },
+            _ => stored,
+        };
+        if remembered != stored {
+            storage.write(Write { id: WriteId(1), op: WriteOp::HardState(remembered) }).unwrap();
             storage = storage.reopen();
         }
         Self { forgets_configurations: defect == Defect::ForgetsConfigurations, ..Self::new(storage) }

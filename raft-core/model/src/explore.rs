@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS,
-    NO_STALE_READS, Start,
+    NO_STALE_READS, ONE_LINEAGE, Start,
 };
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -65,6 +65,14 @@ const WIPE: ClusterModel = ClusterModel {
     bounds: Bounds { proposals: 1, wipe: true, leader_stickiness: false, ..ONE_TERM },
     ..SAME
 };
+
+/// Empty servers found a cluster while one of them loses its disk. No election follows.
+const FOUNDING: ClusterModel =
+    ClusterModel { start: Start::Empty, bounds: Bounds { campaigns: 0, ticks: 2, wipe: true, ..ONE_TERM }, ..SAME };
+
+/// Like [`FOUNDING`], with two servers and a crash.
+const FOUNDING_OF_TWO: ClusterModel =
+    ClusterModel { bounds: Bounds { crashes: 1, ..FOUNDING.bounds }, initial_voters: &[1, 2], ..FOUNDING };
 
 /// A read on a leader, a read on a follower and an election, in any order.
 const READS: Bounds = Bounds { leader_reads: 1, follower_reads: 1, leader_stickiness: false, ..ONE_TERM };
@@ -117,17 +125,35 @@ const fn established(bounds: Bounds, cluster: ClusterModel) -> ClusterModel {
 
 #[test]
 fn two_servers_discover_each_other_and_create_a_cluster() {
-    let bounds = Bounds { crashes: 1, leader_stickiness: false, ..TWO_TERMS };
-    explore_all(
-        "a new cluster of two",
-        ClusterModel { start: Start::Discovering, bounds, initial_voters: &[1, 2], ..SAME },
-    );
+    let bounds = Bounds { crashes: 1, ..ONE_TERM };
+    explore_all("a new cluster of two", ClusterModel { start: Start::Empty, bounds, initial_voters: &[1, 2], ..SAME });
 }
 
 #[test]
-#[ignore = "takes seconds in release mode"]
+#[ignore = "takes a minute in release mode and stops early"]
 fn three_servers_create_a_cluster() {
-    explore_all("a new cluster of three", ClusterModel { start: Start::Empty, ..SAME });
+    let empty = ClusterModel { start: Start::Empty, ..SAME };
+    let bounds = Bounds { crashes: 1, leader_stickiness: false, ..TWO_TERMS };
+    explore_all("a new cluster of two, two terms", ClusterModel { bounds, initial_voters: &[1, 2], ..empty });
+    explore("a new cluster of three", empty, 12_000_000);
+}
+
+#[test]
+fn m12_two_servers_found_one_cluster_despite_a_lost_disk() {
+    explore_all("a founding of two, a wiped disk", ClusterModel { initial_voters: &[1, 2], ..FOUNDING });
+}
+
+#[test]
+#[ignore = "takes a minute in release mode and stops early"]
+fn m12_a_disk_is_lost_during_the_first_start() {
+    let late = Bounds { late_writes: true, ..FOUNDING_OF_TWO.bounds };
+    explore_all(
+        "a founding of two, a wiped disk, a crash, late writes",
+        ClusterModel { bounds: late, ..FOUNDING_OF_TWO },
+    );
+    let elected = Bounds { ticks: 1, wipe: true, ..ONE_TERM };
+    explore_all("a founding of two, a wiped disk, an election", ClusterModel { bounds: elected, ..FOUNDING_OF_TWO });
+    explore("a founding of three, a wiped disk", FOUNDING, 6_000_000);
 }
 
 #[test]
@@ -259,6 +285,11 @@ fn finds(defect: Defect, property: &'static str, cluster: ClusterModel) {
 #[test]
 fn a_lost_vote_is_found() {
     finds(Defect::ForgetsVote, ELECTION_SAFETY, same(Bounds { campaigns: 2, crashes: 1, ..ONE_TERM }));
+}
+
+#[test]
+fn m12_a_lost_promise_is_found() {
+    finds(Defect::ForgetsPromise, ONE_LINEAGE, FOUNDING_OF_TWO);
 }
 
 #[test]

@@ -39,7 +39,7 @@ use stateright::{Model, Property};
 
 pub use crate::properties::{
     COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ELECTION_SAFETY, LEADER_COMPLETENESS, LOG_MATCHING, NO_STALE_READS,
-    ONE_CHANGE, PROMISES, STATE_MACHINE_SAFETY,
+    ONE_CHANGE, ONE_LINEAGE, PROMISES, STATE_MACHINE_SAFETY,
 };
 pub use crate::start::Start;
 pub use crate::state::ClusterState;
@@ -68,7 +68,8 @@ pub struct Bounds {
     pub wipe: bool,
     /// Duplicated messages.
     pub repeats: u8,
-    /// Ticks of leaders. The second one in a row without responses ends the leadership.
+    /// Ticks of leaders and of empty servers. A leader steps down at the second one in a row without responses, and an
+    /// empty server greets the founders whose reports it lacks.
     pub ticks: u8,
     /// `true`: writes become durable later, one by one. `false`: at once.
     pub late_writes: bool,
@@ -95,6 +96,8 @@ pub enum Defect {
     ReportsEarly,
     /// A server loses its vote, but not its term, when it restarts.
     ForgetsVote,
+    /// An empty server loses its promise to found a cluster when it restarts.
+    ForgetsPromise,
     /// A server loses all but the first configuration of its log when it restarts.
     ForgetsConfigurations,
     /// Followers receive a joint configuration as the final one.
@@ -149,7 +152,7 @@ pub enum ModelStep {
     Crash(usize, usize),
     /// A server restarts with an empty disk.
     Wipe(usize),
-    /// The clock of a leader ticks.
+    /// The clock of a leader or of an empty server ticks.
     Tick(usize),
 }
 
@@ -198,7 +201,7 @@ impl Model for ClusterModel {
             if left.changes > 0 && leads {
                 steps.push(ModelStep::Change(at));
             }
-            if left.ticks > 0 && leads {
+            if left.ticks > 0 && (leads || server.log.is_empty()) {
                 steps.push(ModelStep::Tick(at));
             }
             let pending = server.node.storage().pending();
@@ -279,6 +282,10 @@ impl Model for ClusterModel {
 impl ClusterModel {
     /// Returns whether no server with a lower id has the same role at the start and after the membership change.
     fn is_first_of_its_kind(&self, at: usize) -> bool {
+        // Founders promise in the order of their ids, so no two of them are interchangeable.
+        if self.start == Start::Empty {
+            return true;
+        }
         let leads = |id: u32| self.start == Start::Established && id == 1;
         let kind = |id: u32| (leads(id), self.initial_voters.contains(&id), self.target_voters.contains(&id));
         let id = at as u32 + 1;

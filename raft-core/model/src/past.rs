@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft_core::message::{AppendEntriesResponse, Body};
 use raft_core::status::RoleName;
-use raft_core::storage::HardState;
+use raft_core::storage::Incarnation;
 use raft_core::{Entry, LogIndex, Message, NodeId, Storage, Term};
 
 use crate::disk::ModelDisk;
@@ -33,6 +33,7 @@ pub(crate) struct ClusterPast {
 pub(crate) struct LostDisk {
     /// The index of the server.
     pub(crate) at: usize,
+    pub(crate) incarnation: Incarnation,
     /// The terms of the durable entries.
     pub(crate) terms: Vec<Term>,
 }
@@ -50,7 +51,7 @@ impl ClusterState {
     pub(crate) fn record_lost_disk(&mut self, at: usize) {
         let server = &self.servers[at];
         let terms = (1..).map_while(|index| server.node.storage().durable_term(LogIndex(index))).collect();
-        self.past.lost_disk = Some(LostDisk { at, terms });
+        self.past.lost_disk = Some(LostDisk { at, incarnation: server.node.storage().incarnation(), terms });
     }
 
     pub(crate) fn record_leaders(&mut self) {
@@ -76,9 +77,11 @@ impl ClusterState {
         for entry in &log[self.past.committed.len()..end] {
             let holds = |id: NodeId| {
                 let place = id.0 as usize - 1;
-                // The acknowledgements of a lost disk were true when it sent them. The new disk is not a member.
+                // The acknowledgements of a lost disk were true when it sent them. The new disk is only a member if it
+                // has replaced the other one before the founding.
                 if let Some(lost) = &self.past.lost_disk
                     && lost.at == place
+                    && lost.incarnation == newest.incarnation(id)
                 {
                     return lost.terms.get(entry.index.0 as usize - 1) == Some(&entry.term);
                 }
@@ -95,7 +98,9 @@ impl ClusterState {
     /// Removes and returns the responses with a term that the server has durably left.
     pub(crate) fn remove_obsolete_responses(&mut self, at: usize) -> Vec<SentMessage> {
         let server = &self.servers[at];
-        let HardState { current_term: durable, lineage, .. } = server.node.storage().durable_hard_state();
+        let hard_state = server.node.storage().durable_hard_state();
+        let durable = hard_state.current_term;
+        let lineage = hard_state.adopted_lineage();
         // A response for another lineage or disk causes a greeting, whatever its term.
         if !lineage.is_known() || self.remaining.wipe {
             return Vec::new();

@@ -29,7 +29,7 @@ pub const CONSECUTIVE_QUORUMS: &str = "Consecutive quorums overlap";
 /// A log has at most one uncommitted configuration.
 pub const ONE_CHANGE: &str = "One change at a time";
 /// All servers with a lineage have the same one, and a server has it before its first commit.
-const ONE_LINEAGE: &str = "One lineage";
+pub const ONE_LINEAGE: &str = "One lineage";
 
 pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
     let ClusterModel { bounds, initial_voters, .. } = cluster;
@@ -48,16 +48,24 @@ pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
             state.configurations().all(|held| held.iter().filter(|(index, _)| *index > committed).count() <= 1)
         }),
         Property::always(ONE_LINEAGE, |_, state| state.one_lineage()),
-        Property::sometimes("a follower learns of a commit in a new term", |model, state| {
-            let terms =
-                state.servers.iter().map(|server| server.node.storage().term(server.node.commit_index()).unwrap());
-            terms.filter(|term| *term > model.start.term()).count() > 1
-        }),
         Property::sometimes("all disks are recorded", |_, state| {
             let configuration = state.servers[0].node.configuration();
             configuration.members().into_iter().all(|id| configuration.incarnation(id).is_known())
         }),
     ];
+    if bounds.campaigns > 0 {
+        properties.push(Property::sometimes("a follower learns of a commit in a new term", |model, state| {
+            let terms =
+                state.servers.iter().map(|server| server.node.storage().term(server.node.commit_index()).unwrap());
+            terms.filter(|term| *term > model.start.term()).count() > 1
+        }));
+    }
+    if bounds.wipe && cluster.start == Start::Empty {
+        properties.push(Property::sometimes("a new disk is a founder", |_, state| {
+            let mut lost = state.past.lost_disk.iter().map(|lost| &state.servers[lost.at]);
+            lost.any(|server| !server.log.is_empty() && !server.node.status().is_replaced)
+        }));
+    }
     if bounds.wipe {
         properties.push(Property::sometimes("a new disk is recognized", |_, state| {
             state.servers.iter().any(|server| server.node.status().is_replaced)

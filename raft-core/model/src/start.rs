@@ -15,22 +15,20 @@ use crate::{ClusterModel, Defect, SERVERS};
 /// Where an exploration begins. The creation of a cluster multiplies the states, so large bounds begin after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Start {
-    /// The servers are empty, and wait for each other. Their first greetings are in transit.
-    Discovering,
-    /// The servers are empty, and their discovery has timed out.
+    /// The servers are empty. A tick or an election timeout makes a server greet the others, and so begins the founding.
     Empty,
-    /// Server 1 leads in term 1, and every member has recorded all disks. Future voters are learners.
+    /// Server 1 leads in term 2, and every member has recorded all disks. Future voters are learners.
     Established,
     /// Like `Established`, but all servers have then restarted, so there is no leader.
     Restarted,
 }
 
 impl Start {
-    /// Returns the term of the members in the first state.
+    /// Returns the term that precedes the first election of the exploration. The founding takes term 1.
     pub(crate) const fn term(self) -> Term {
         match self {
-            Self::Discovering | Self::Empty => Term(0),
-            Self::Established | Self::Restarted => Term(1),
+            Self::Empty => Term(1),
+            Self::Established | Self::Restarted => Term(2),
         }
     }
 }
@@ -41,13 +39,8 @@ impl ClusterModel {
         for id in 1..=SERVERS {
             cluster.add(self.config(id), self.empty_disk(Incarnation(id.into())));
         }
-        match self.start {
-            Start::Discovering => {
-                cluster.ids().for_each(|id| cluster.tick(id, 1));
-                assert_eq!(cluster.step(1, Event::Campaign), [], "no server campaigns before its discovery");
-            }
-            Start::Empty => {}
-            Start::Established | Start::Restarted => self.establish(&mut cluster),
+        if self.start != Start::Empty {
+            self.establish(&mut cluster);
         }
         if self.start == Start::Restarted {
             for id in cluster.ids() {
@@ -99,9 +92,8 @@ impl ClusterModel {
         config.election_timeout_ticks = 2;
         config.heartbeat_ticks = 1;
         config.max_inflight = 2;
-        // Only leaders tick, so the discovery times out at once or never.
+        // Followers with data never tick, so their wait for greetings after a start would never end.
         config.discovery_ticks = 0;
-        config.waits_for_all_members = self.start == Start::Discovering;
         // A follower forwards reads only with a boot id.
         if self.bounds.follower_reads > 0 {
             assert!(self.bounds.crashes == 0 && !self.bounds.wipe, "each restart would need a new boot id");
