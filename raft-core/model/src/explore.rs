@@ -5,8 +5,9 @@
 //!
 //! | exploration | [`Start`] | states | steps | time |
 //! |---|---|---|---|---|
-//! | a new cluster of three, one term | `Empty` | 242,587 | 927,348 | 5 s |
-//! | a wiped disk, a command, one more election | `Established` | 667,077 | 2,472,263 | 8 s |
+//! | a new cluster of two, two terms, a crash | `Empty` | 448,592 | 1,678,000 | 16 s |
+//! | a founding of two, a wiped disk, a crash, late writes | `Empty` | 4,643,799 | 20,318,310 | 170 s |
+//! | a wiped disk, a command, one more election | `Established` | 1,349,499 | 5,047,338 | 89 s |
 //! | a read on a leader and on a follower, one more election | `Established` | 1,203,126 | 5,758,890 | 100 s |
 //! | `{1}` to `{2}`, three terms, a crash, late writes | `Established` | 453,995 | 1,597,012 | 11 s |
 //! | `{1,2,3}` to `{1}`, one term | `Restarted` | 510,961 | 2,428,980 | 9 s |
@@ -14,7 +15,8 @@
 //! | `{1,2}` to `{1,3}`, two terms | `Established` | 2,747,108 | 14,003,220 | 98 s |
 //!
 //! `{1,2,3}` to `{1}` in two terms with a crash has too many states. The search stops early; it then has covered the
-//! two million states that can be reached within about 15 steps.
+//! two million states that can be reached within about 15 steps. A founding of three servers also stops early,
+//! because its greetings can arrive in so many orders.
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};
@@ -144,7 +146,7 @@ fn m12_two_servers_found_one_cluster_despite_a_lost_disk() {
 }
 
 #[test]
-#[ignore = "takes a minute in release mode and stops early"]
+#[ignore = "takes minutes in release mode and stops early"]
 fn m12_a_disk_is_lost_during_the_first_start() {
     let late = Bounds { late_writes: true, ..FOUNDING_OF_TWO.bounds };
     explore_all(
