@@ -30,8 +30,8 @@
 //!
 //! # Limits
 //!
-//! * If a named disk is lost after the first promise, the founding can't finish. Its servers can only tell that from
-//!   a cluster that has begun without them while every one of them responds as empty.
+//! * If a named disk is lost after the proposal, the founding may never finish. Its servers can only tell that from a
+//!   cluster that has begun without them while every one of them responds as empty.
 //! * Servers that are all on new disks found a new cluster, unless a member of the old one contacts them first.
 
 use alloc::vec::Vec;
@@ -182,7 +182,7 @@ impl<S: Storage> Node<S> {
         }
         // The next disk would otherwise only learn of its turn when it asks again.
         if has_advanced {
-            founders.into_iter().for_each(|founder| self.announce(founder));
+            founders.into_iter().for_each(|founder| self.announce(founder, proposal.members.incarnation(founder)));
         }
     }
 

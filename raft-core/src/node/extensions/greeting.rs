@@ -25,7 +25,7 @@ use crate::types::message::{Body, Greeting, Message};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
-use crate::types::{NodeId, Term};
+use crate::types::{Incarnation, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Returns whether the protocol may handle this message: it is meant for this disk, and has this server's lineage
@@ -65,6 +65,10 @@ impl<S: Storage> Node<S> {
     /// Handles a greeting, and responds to it.
     #[cold]
     fn receive_greeting(&mut self, message: &Message) -> Result<(), Fault> {
+        // This greeting was meant for a disk that is lost. The cluster may have been founded since it was sent.
+        if !message.to_incarnation.matches(self.identity.incarnation) {
+            return Ok(());
+        }
         self.protocols.record(message, self.now);
         match &message.body {
             Body::Greeting(greeting) => self.on_greeting(message, greeting)?,
@@ -93,7 +97,9 @@ impl<S: Storage> Node<S> {
     /// only copy of the data.
     pub(in crate::node) fn answer_greeting(&mut self, message: &Message) {
         match &message.body {
-            Body::Greeting(greeting) if !greeting.is_response => self.send_greeting(message.from, true),
+            Body::Greeting(greeting) if !greeting.is_response => {
+                self.send_greeting(message.from, message.from_incarnation, true)
+            }
             Body::Greeting28(greeting) if !greeting.is_response => self.answer_greeting_28(message),
             _ => {}
         }
@@ -241,14 +247,14 @@ impl<S: Storage> Node<S> {
     }
 
     /// Sends a greeting that needs no response, because it only passes on news.
-    pub(in crate::node) fn announce(&mut self, to: NodeId) {
-        if self.protocols.speaks_29(to) { self.send_greeting(to, true) } else { self.greet(to) }
+    pub(in crate::node) fn announce(&mut self, to: NodeId, disk: Incarnation) {
+        if self.protocols.speaks_29(to) { self.send_greeting(to, disk, true) } else { self.greet(to) }
     }
 
-    /// Sends a greeting. It has no term and only reports a promise that is durable, so it waits for no write.
-    pub(in crate::node) fn send_greeting(&mut self, to: NodeId, is_response: bool) {
+    /// Sends a greeting to one disk. It has no term and only reports a promise that is durable, so it waits for no write.
+    pub(in crate::node) fn send_greeting(&mut self, to: NodeId, disk: Incarnation, is_response: bool) {
         let message = self.message(to, Term(0), Body::Greeting(Box::new(self.greeting(to, is_response))));
-        self.actions.push(Action::Send(message));
+        self.actions.push(Action::Send(Message { to_incarnation: disk, ..message }));
     }
 
     /// Describes this server to a peer.

@@ -86,7 +86,7 @@ impl<S: Storage> Node<S> {
     /// Responds to a greeting in the old shape, in the protocol of its sender.
     pub(in crate::node) fn answer_greeting_28(&mut self, message: &Message) {
         if message.settings == SPEAKS_29 {
-            self.send_greeting(message.from, false);
+            self.send_greeting(message.from, message.from_incarnation, false);
         } else {
             self.actions.push(Action::Send(self.greeting_28(message.from, true)));
         }

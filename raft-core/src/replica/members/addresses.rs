@@ -51,7 +51,6 @@ struct PeerSources {
     leader: Option<NodeId>,
     contact_changes: u64,
     is_rejoining: bool,
-    is_empty: bool,
 }
 
 impl Addresses {
@@ -114,7 +113,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.transport.flush();
         if self.may_have_other_peers() {
             self.set_peers(self.peers());
-            self.members.addresses.computed_from = Some(self.peer_sources());
+            self.members.addresses.computed_from = Some(self.peer_sources()).filter(|_| !self.node.may_have_founders());
         }
     }
 
@@ -132,8 +131,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn may_have_other_peers(&self) -> bool {
-        // The founders of a new cluster are in no configuration yet.
-        self.members.addresses.computed_from != Some(self.peer_sources()) || self.node.is_empty()
+        self.members.addresses.computed_from != Some(self.peer_sources()) || self.node.may_have_founders()
     }
 
     fn peer_sources(&self) -> PeerSources {
@@ -142,7 +140,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             leader: self.node.leader(),
             contact_changes: self.members.addresses.contacts.changes,
             is_rejoining: self.is_rejoining(),
-            is_empty: self.node.is_empty(),
         }
     }
 

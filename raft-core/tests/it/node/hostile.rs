@@ -180,7 +180,7 @@ fn proposal() -> impl Strategy<Value = Option<Proposal>> {
     let plausible = (1..=3).fold(Configuration::new([1, 2, 3].map(NodeId)), disks);
     let members = prop_oneof![
         2 => Just(plausible.clone()),
-        1 => Just(plausible.clone().with_incarnation(NodeId(2), Incarnation::VACANT)),
+        1 => Just(plausible.clone().with_incarnation(NodeId(2), Incarnation(2).vacated())),
         1 => Just(plausible.with_address(NodeId(2), "x".repeat(70_000))),
         3 => configuration(),
     ];

@@ -478,7 +478,7 @@ fn m10_a_voter_gets_another_disk_only_after_its_vacancy_is_committed() {
     let mut cluster = cluster_of_three();
     cluster.wipe(3, 31);
     cluster.step(1, replace());
-    assert_eq!(recorded(&cluster, 1), [10, 20, Incarnation::VACANT.0]);
+    assert_eq!(recorded(&cluster, 1), [10, 20, Incarnation(30).vacated().0]);
     assert_eq!(cluster.step(1, replace()), []);
     cluster.settle();
     cluster.step(1, replace());
@@ -493,7 +493,7 @@ fn m10_a_leader_vacates_no_seat_before_it_commits_an_entry_of_its_term() {
     assert_eq!(cluster.step(1, replace()), []);
     cluster.settle();
     cluster.step(1, replace());
-    assert_eq!(recorded(&cluster, 1), [10, 20, Incarnation::VACANT.0, 0]);
+    assert_eq!(recorded(&cluster, 1), [10, 20, Incarnation(30).vacated().0, 0]);
 }
 
 #[test]

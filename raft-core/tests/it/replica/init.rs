@@ -108,8 +108,8 @@ fn m12_concurrent_and_delayed_inits_create_one_cluster() {
     // A repeated call and the outdated proposals reach a new disk.
     servers.converge();
     servers.start(3, Some(new_disk(33)), |_| ());
-    assert_eq!(init(&mut servers, 3), Err(InitRefusal::NotEmpty(NodeId(1))));
     delayed.into_iter().for_each(|message| servers.deliver(message));
+    assert_eq!(init(&mut servers, 3), Err(InitRefusal::NotEmpty(NodeId(1))));
     servers.run(LONG_WAIT);
     assert_eq!(servers[3].node().commit_index(), LogIndex(0));
     assert_eq!(servers.increment(servers.leader(), 1), 2);

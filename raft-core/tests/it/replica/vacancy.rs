@@ -14,8 +14,6 @@ use crate::support::servers::{Servers, transfer};
 /// Long enough for a whole rejoin, and for the report of a delay.
 const LONG_WAIT: u32 = 20 * ELECTION_TIMEOUT;
 
-const VACANT: Incarnation = Incarnation::VACANT;
-
 /// Three voters whose transports confirm addresses.
 fn voters() -> Servers {
     let mut servers = Servers::new();
@@ -33,6 +31,10 @@ fn seats(servers: &Servers, on: u32) -> Vec<(bool, Incarnation)> {
     configurations.iter().map(|(_, it)| (it.is_voter(NodeId(3)), it.incarnation(NodeId(3)))).collect()
 }
 
+fn is_vacant(servers: &Servers, on: u32) -> bool {
+    seats(servers, on).last().is_some_and(|(is_voter, disk)| *is_voter && disk.is_vacant())
+}
+
 fn run_until_rejoined(servers: &mut Servers) {
     servers.run_until(|servers| {
         let is_recorded = seats(servers, 3).last() == Some(&(true, disk_of_3(servers)));
@@ -44,7 +46,7 @@ fn run_until_rejoined(servers: &mut Servers) {
 fn vacated() -> Servers {
     let mut servers = voters();
     servers.join(3);
-    servers.run_until(|servers| seats(servers, 1).last() == Some(&(true, VACANT)));
+    servers.run_until(|servers| is_vacant(servers, 1));
     servers.cut = Some(3);
     servers
 }
@@ -58,7 +60,7 @@ fn m10_a_voter_gets_its_new_disk_by_way_of_a_vacant_seat() {
         let old = disk_of_3(&servers);
         lose_disk(&mut servers);
         run_until_rejoined(&mut servers);
-        assert_eq!(seats(&servers, 1), [(true, old), (true, VACANT), (true, disk_of_3(&servers))]);
+        assert_eq!(seats(&servers, 1), [(true, old), (true, old.vacated()), (true, disk_of_3(&servers))]);
         servers.stop(2);
         assert_eq!(servers.increment(1, 1), 1);
     }
@@ -124,7 +126,7 @@ fn m10_a_new_leader_changes_no_seat_before_it_commits_an_entry_of_its_term() {
     servers.run_until(|servers| servers[1].node().leader() == Some(NodeId(2)));
     servers.cut = None;
     servers.run(LONG_WAIT);
-    assert_eq!(seats(&servers, 2).last(), Some(&(true, VACANT)));
+    assert!(is_vacant(&servers, 2));
     assert_eq!(servers.count(3, &Notice::RejoinDelayed(RejoinDelay::Refused(Refusal::NoCommitInTerm))), 1);
     servers.is_lost = |_| false;
     run_until_rejoined(&mut servers);
@@ -143,7 +145,7 @@ fn m10_a_new_leader_fills_the_vacancy_of_its_predecessor() {
     assert_eq!(servers.call(2, transfer(Some(2))), Outcome::Done);
     servers.cut = None;
     run_until_rejoined(&mut servers);
-    assert_eq!(seats(&servers, 2), [old, (true, VACANT), (true, disk_of_3(&servers))]);
+    assert_eq!(seats(&servers, 2), [old, (true, old.1.vacated()), (true, disk_of_3(&servers))]);
 }
 
 /// Runs until server 3 has rejoined, and checks that it was a learner in between.
@@ -194,5 +196,5 @@ fn m10_seats_are_vacated_again_once_the_last_member_is_upgraded() {
     servers.restart(2);
     servers.join(3);
     run_until_rejoined(&mut servers);
-    assert_eq!(seats(&servers, 1), [(true, old), (true, VACANT), (true, disk_of_3(&servers))]);
+    assert_eq!(seats(&servers, 1), [(true, old), (true, old.vacated()), (true, disk_of_3(&servers))]);
 }

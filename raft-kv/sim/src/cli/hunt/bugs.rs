@@ -330,8 +330,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("The vote of a replaced disk counts: a leader without entries that the lost disk had acknowledged.")
             .in_file("raft-core/src/node/extensions/greeting.rs")
             .replace(
-                "if !message.to_incarnation.matches(self.identity.incarnation) {",
-                "if message.body.is_from_leader() && !message.to_incarnation.matches(self.identity.incarnation) {",
+                "if !message.to_incarnation.matches(self.identity.incarnation) {\n            self.on_message",
+                "if message.body.is_from_leader() && !message.to_incarnation.matches(self.identity.incarnation) { self.on_message",
             )
             .in_file("raft-core/src/node/extensions/incarnation.rs")
             .replace("if !expected.matches(disk) {", "if !is_vote && !expected.matches(disk) {"),
@@ -339,8 +339,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("Another disk takes the messages for a member, and its acknowledgements count.")
             .in_file("raft-core/src/node/extensions/greeting.rs")
             .replace(
-                "if !message.to_incarnation.matches(self.identity.incarnation) {",
-                "if !message.body.is_from_leader() && !message.to_incarnation.matches(self.identity.incarnation) {",
+                "if !message.to_incarnation.matches(self.identity.incarnation) {\n            self.on_message",
+                "if !message.body.is_from_leader() && !message.to_incarnation.matches(self.identity.incarnation) { self.on_message",
             )
             .in_file("raft-core/src/node/extensions/incarnation.rs")
             .replace("if !expected.matches(disk) {", "if is_vote && !expected.matches(disk) {"),
