@@ -21,7 +21,7 @@ use std::time::Duration;
 use raft_core::error::InitRefusal;
 use raft_core::internals::{EmptyServer, ListSource, Proposal, StalledFounding};
 use raft_core::storage::{Write, WriteId, WriteOp};
-use raft_core::{LogIndex, NodeId, Storage as _};
+use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
 use raft_kv::BlockLog;
 use raft_kv::internals::inspect::Inspection;
 use raft_kv::internals::{HostDirectory, repair};
@@ -102,9 +102,7 @@ impl Neighbours {
         // Once a disk has promised a proposal, no other one can succeed.
         let mut proposal = match proposal {
             Some(proposal) if proposal.promised() > 0 => proposal,
-            _ => {
-                Proposal::new(members.clone(), ListSource::InitialMembers, &self.reports(members.voters(), &present)?)?
-            }
+            _ => self.propose(&members, &present)?,
         };
         while let Some((id, disk)) = proposal.next_disk()
             && !present.iter().any(|server| server.disk == disk)
@@ -112,6 +110,19 @@ impl Neighbours {
             self.open(id, false)?.promise(&mut proposal)?;
         }
         Ok(proposal)
+    }
+
+    /// Proposes the disks of the servers that are `present`, and those in the directories of the other members.
+    fn propose(&self, members: &Configuration, present: &[EmptyServer]) -> Result<Proposal, Cause> {
+        let reports = self.reports(members.voters(), present)?;
+        let absent = members.voters().iter().find(|id| present.iter().all(|server| server.id != **id));
+        match (Proposal::new(members.clone(), ListSource::InitialMembers, &reports), absent) {
+            // These refusals advise the operator to delete all directories, but an absent server may keep data elsewhere.
+            (Err(InitRefusal::OtherPromise(id) | InitRefusal::OtherLineage(id)), Some(absent)) => {
+                Err(format!("server {id} was part of an earlier start with other disks: start server {absent}").into())
+            }
+            (proposal, _) => Ok(proposal?),
+        }
     }
 
     /// Returns the reports of all members: those that are `present`, and those in the directories of the others.
