@@ -83,6 +83,19 @@ async fn a_group_moves_away_is_deleted_and_can_only_join_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn m12_a_group_grows_from_a_host_that_lists_only_itself() {
+    let network = Network::new(virtual_options(1, 1));
+    let first = network.start(1, &Disks::default()).await;
+    let second = network.start(2, &Disks::default()).await;
+    let founder = create(&first, 5, &[1]).await;
+    let added = open(&second, 5).await;
+    founder.write(Command::Push(1)).await.unwrap();
+    founder.add_member(2, "2").await.unwrap();
+    assert_eq!(status(&founder).configuration.voters(), [NodeId(1), NodeId(2)]);
+    assert_eq!(journal(&added).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn m12_open_continues_a_creation_but_never_begins_one() {
     let network = virtual_network();
     let disks = Disks::default();
@@ -353,7 +366,7 @@ async fn m12_no_message_creates_a_group_and_a_deleted_one_cannot_greet() {
         }
     };
     let _raft = create(&host, 1, &[1, 2]).await;
-    let (_, mut greeting) = next(|body| matches!(body, Body::Greeting(_))).await;
+    let (_, mut greeting) = next(Body::is_greeting).await;
     std::mem::swap(&mut greeting.from, &mut greeting.to);
     host.force_delete(1).await.unwrap();
     host.inbox().receive(GroupId(2), greeting.clone());

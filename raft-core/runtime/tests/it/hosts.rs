@@ -45,6 +45,7 @@ impl Network {
     pub(crate) async fn start(&self, id: u32, disks: &Disks) -> Host<Disks> {
         let mut options = self.options.clone();
         options.id = NodeId(id);
+        options.address = Some(id.to_string());
         let network = self.clone();
         let connect = move |inbox| {
             network.hosts.lock().unwrap().insert(id.to_string(), inbox);
