@@ -190,13 +190,18 @@ mod tests {
     use crate::wire::handshake::{self, Role};
     use crate::wire::status::tests::full_status;
 
+    /// Returns the bytes of response 7 with this body, in protocol 28.
+    fn encode(body: ResponseBody) -> Vec<u8> {
+        let mut response = Response { number: 7, body };
+        match translate_response(&mut response) {
+            Some(old) => codec::encode(&old).to_vec(),
+            None => codec::encode(&response).to_vec(),
+        }
+    }
+
     /// Checks that response 7 with `body` is sent as the bytes in `hex`, and that they are decoded as `decoded`.
     fn assert_bytes(body: ResponseBody, hex: &str, decoded: ResponseBody) {
-        let mut response = Response { number: 7, body };
-        let bytes = match translate_response(&mut response) {
-            Some(old) => codec::encode(&old),
-            None => codec::encode(&response),
-        };
+        let bytes = encode(body);
         assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), hex);
         assert_eq!(decode_response(&bytes), Ok(Response { number: 7, body: decoded }));
         assert!((0..bytes.len()).all(|length| decode_response(&bytes[..length]).is_err()));
@@ -218,6 +223,34 @@ mod tests {
     #[test]
     fn another_response_is_unchanged() {
         assert_bytes(ResponseBody::Done, "07000000000000000b000000", ResponseBody::Done);
+    }
+
+    /// Returns the body that a client of release 0.4.0 receives instead of this one.
+    fn as_received(body: ResponseBody) -> ResponseBody {
+        decode_response(&encode(body)).unwrap().body
+    }
+
+    #[test]
+    fn the_refusal_to_grow_from_one_server_is_sent_as_text() {
+        let refusal = Refusal::FoundsAlone { id: NodeId(1) };
+        assert_eq!(as_received(ResponseBody::Refused(refusal)), ResponseBody::Denied(refusal.to_string()));
+        let known = ResponseBody::Refused(Refusal::ChangeInProgress);
+        assert_eq!(as_received(known.clone()), known);
+    }
+
+    #[test]
+    fn the_fault_of_a_second_cluster_is_sent_as_text() {
+        let responses_with = |fault: Fault| {
+            let status = ServerStatus { fault: Some(fault.clone()), ..full_status() };
+            [
+                ResponseBody::Status(status.clone().into()),
+                ResponseBody::ChangeTimedOut(ServerStatus { details: None, ..status }.into()),
+                ResponseBody::Blocked(Obstacle::Halted { id: NodeId(1), version: 2, fault: fault.into() }.into()),
+            ]
+        };
+        let fault = Fault::OtherCluster { peer: NodeId(2) };
+        let as_text = StorageError::Io { what: fault.to_string() }.into();
+        assert_eq!(responses_with(fault).map(as_received), responses_with(as_text));
     }
 
     /// Runs the handshake as a server that speaks only `version`, and returns whether it accepted the hello.

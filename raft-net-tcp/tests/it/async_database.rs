@@ -56,7 +56,7 @@ async fn a_database_may_call_block_on_in_each_method() -> Result<(), Cause> {
     // An import, a start, a write and a remote query.
     let existing = database(5);
     options(1).import(existing.unopened(), &[]).await?;
-    let first = raft_net_tcp::start(options(1), existing).await?.with_timeout(PATIENCE);
+    let first = raft_net_tcp::start(options(1).join("127.0.0.1:0"), existing).await?.with_timeout(PATIENCE);
     first.write(1).await?;
     let mut client = RaftClient::<OnDisk<Ledger>>::new(first.address().unwrap(), within(PATIENCE));
     assert_eq!(client.read(&Sum).await?, 6);
@@ -100,7 +100,8 @@ async fn more_reads_and_subscribers_than_blocking_threads_are_served() -> Result
 async fn a_query_does_not_see_a_database_that_a_repair_has_emptied() -> Result<(), Cause> {
     let dir = tempfile::tempdir()?;
     let options = |id: u32| Options::new(id, [(id, "127.0.0.1:0")], dir.path().join(id.to_string()));
-    let leader = raft_net_tcp::start(options(1), database(0)).await?.with_timeout(PATIENCE);
+    let leader = raft_net_tcp::start(options(1).join("127.0.0.1:0"), database(0)).await?.with_timeout(PATIENCE);
+    leader.init().await?;
     leader.add_member(1, leader.address().unwrap()).await?;
     let join = async |id| {
         let server = raft_net_tcp::start(options(id).join("127.0.0.1:0"), database(0)).await?;

@@ -15,7 +15,7 @@ use crate::cluster::{PATIENCE, block_on, wait_for, within};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Counter {
-    count: u64,
+    pub(crate) count: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,7 +67,7 @@ pub(crate) fn options(test: u8, ids: &[u32], dir: &tempfile::TempDir) -> Vec<Opt
     ids.iter().map(options).collect()
 }
 
-async fn start(options: &Options) -> Raft<Counter> {
+pub(crate) async fn start(options: &Options) -> Raft<Counter> {
     raft_net_tcp::start(options.clone(), Counter::default()).await.unwrap().with_timeout(PATIENCE)
 }
 
@@ -129,7 +129,8 @@ async fn every_server_accepts_writes_and_reads_and_the_state_survives_restarts()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_leadership_and_snapshots_can_be_changed() {
     let dir = tempfile::tempdir().unwrap();
-    let one = start(&Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("1"))).await;
+    let one = start(&Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("1")).join("127.0.0.1:0")).await;
+    one.init().await.unwrap();
     let two = start(&Options::new(2, [(1, one.address().unwrap())], dir.path().join("2")).join("127.0.0.1:0")).await;
     one.write(CounterCommand::Add(5)).await.unwrap();
     one.snapshot().await.unwrap();

@@ -16,6 +16,7 @@ mod fake_server;
 mod files;
 mod group_files;
 mod groups;
+mod init;
 mod leader_hints;
 mod members;
 mod network_faults;

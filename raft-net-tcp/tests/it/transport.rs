@@ -12,7 +12,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse};
-use raft_core::storage::Incarnation;
+use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{LogIndex, Message, NodeId, Term};
 use raft_net_tcp::Options;
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
@@ -26,6 +26,9 @@ use crate::fake_server::{framed, hello};
 const SERVER: NodeId = NodeId(1);
 const LEADER: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(3);
+
+/// The lineage of the fake peers, which server 1 adopts.
+const LINEAGE: LineageId = LineageId(77);
 
 /// The term in which server 2 leads.
 const TERM: Term = Term(5);
@@ -55,13 +58,20 @@ impl FakePeer {
         peer
     }
 
-    /// The server answers a message with other settings by a greeting.
+    /// The server answers a message with other settings by an opening greeting, and that one by a complete greeting.
     fn ask_for_greeting(&mut self) -> Message {
         self.send(self.id, Body::TimeoutNow);
+        let opening = self.wait_for(|body| matches!(body, Body::Greeting28(_)));
+        self.settings = opening.settings;
+        self.send(self.id, opening.body);
+        self.wait_for(|body| matches!(body, Body::Greeting(_)))
+    }
+
+    fn wait_for(&mut self, is_wanted: fn(&Body) -> bool) -> Message {
         let begun = Instant::now();
         loop {
-            if let Some(greeting) = self.receive_all().first() {
-                return greeting.clone();
+            if let Some(greeting) = self.receive_all().into_iter().find(|message| is_wanted(&message.body)) {
+                return greeting;
             }
             assert!(begun.elapsed() < PATIENCE, "no greeting from the server");
         }
@@ -81,7 +91,7 @@ impl FakePeer {
     }
 
     fn receive(&mut self) -> Vec<Message> {
-        self.receive_all().into_iter().filter(|message| !matches!(message.body, Body::Greeting(_))).collect()
+        self.receive_all().into_iter().filter(|message| !message.body.is_greeting()).collect()
     }
 
     fn receive_all(&mut self) -> Vec<Message> {
@@ -98,7 +108,7 @@ impl FakePeer {
     /// Sends a request that claims to come from `from`, and returns it.
     fn send(&mut self, from: NodeId, body: Body) -> Message {
         let term = if self.id == LEADER { TERM } else { OLD_TERM };
-        let message = Message { settings: self.settings, ..Message::new(from, SERVER, term, body) };
+        let message = Message { settings: self.settings, lineage: LINEAGE, ..Message::new(from, SERVER, term, body) };
         self.socket.write_all(&framed(FrameKind::Message, &message)).unwrap();
         message
     }
@@ -196,10 +206,15 @@ impl TransportHarness for TcpHarness {
         };
         if from == SERVER {
             let message = Message::new(from, to, TERM, response);
-            return Message { settings: self.settings, from_incarnation: self.incarnation, ..message };
+            return Message {
+                settings: self.settings,
+                lineage: LINEAGE,
+                from_incarnation: self.incarnation,
+                ..message
+            };
         }
         let term = if from == LEADER { TERM } else { OLD_TERM };
-        Message { settings: self.settings, ..Message::new(from, to, term, request_for(&response)) }
+        Message { settings: self.settings, lineage: LINEAGE, ..Message::new(from, to, term, request_for(&response)) }
     }
 
     fn send(&mut self, by: NodeId, message: Message) {
