@@ -402,7 +402,7 @@ async fn existing_seats_reach_the_cache_of_a_new_server() -> Result<(), Cause> {
     let dir = tempfile::tempdir()?;
     let options = |id: u32| Options::new(id, [(id, "127.0.0.1:0")], dir.path().join(id.to_string()));
     let guests = BTreeMap::from([(7, String::from("Ada"))]);
-    let first = adopt(options(1), Seats { guests: guests.clone() }).await?;
+    let first = adopt(options(1).join("127.0.0.1:0"), Seats { guests: guests.clone() }).await?;
     first.add_member(1, first.address().unwrap()).await?;
     let second = raft_net_tcp::start(options(2).join("127.0.0.1:0"), Seats::default()).await?;
     first.add_member(2, second.address().unwrap()).await?;

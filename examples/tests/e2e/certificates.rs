@@ -187,11 +187,13 @@ fn n15_a_wrong_clock_is_not_reported_as_an_expiry() {
         let owner = format!("server-{id}");
         with_files(cluster.server_command(id), &issue(&owner, &owner, first_year, 2100))
     };
-    let servers = [
+    let mut servers = vec![
         Process::start(command(1, 2000).arg(format!("--http=127.0.0.1:{http_port}"))),
         Process::start(&mut command(2, 2000)),
-        Process::start(&mut command(3, 2090)),
     ];
+    // A majority can't begin without a server that is running.
+    servers.iter().for_each(|server| server.wait_for_log("created a new cluster"));
+    servers.push(Process::start(&mut command(3, 2090)));
     let client = |dir: &Path, words: &[&str]| {
         run_program(with_files(cluster.client_command(1), dir).args(["-o", "repr"]).args(words), "")
     };

@@ -110,8 +110,7 @@ fn c7_exec_notices_a_missing_key_that_this_connection_has_written() {
 #[test]
 fn c7_a_restore_also_checks_members_that_only_the_backup_lists() {
     for has_snapshot in [false, true] {
-        let mut cluster = Cluster::with_spare_ports(1, 2);
-        cluster.start_all();
+        let mut cluster = Cluster::start_growable(2);
         cluster.start_server(2);
         cluster.client(1, &["--timeout=30s", "add", "2", &format!("127.0.0.1:{}", cluster.base_port + 2)]).ok();
         if has_snapshot {
@@ -183,8 +182,7 @@ fn c7_a_forced_recovery_checks_members_that_the_list_omits_or_misplaces() {
 
 #[test]
 fn c7_a_forced_recovery_also_checks_members_that_only_the_snapshot_lists() {
-    let mut cluster = Cluster::with_spare_ports(1, 2);
-    cluster.start_all();
+    let mut cluster = Cluster::start_growable(2);
     cluster.start_server(2);
     cluster.client(1, &["add", "2", &format!("127.0.0.1:{}", cluster.base_port + 2)]).ok();
     cluster.converged();

@@ -53,7 +53,7 @@ fn m12_init_creates_no_cluster_beside_a_server_with_data() {
     }
 
     let without_server_3 = ["--servers=2", "--timeout=5s", "init"];
-    cluster.client(1, &without_server_3).code(1).prints("server 3 at");
+    cluster.client(1, &without_server_3).code(1).prints("server 3 does not respond");
     cluster.start_server(3);
     cluster.client(1, &without_server_3).code(1).prints("server 3 belongs to a cluster");
     assert_eq!(cluster.client(1, &["init"]).ok()["created"], false);

@@ -116,7 +116,7 @@ fn a7_a_higher_number_of_servers_creates_no_second_cluster() {
     cluster.kill(1);
     cluster.options.clear();
     (2..=3).for_each(|id| cluster.start_server(id));
-    cluster.server(2).wait_for_log("waiting for server 1: a new cluster needs all");
+    cluster.server(2).wait_for_log("waiting for server 1: start it. A new cluster needs all");
     assert!(!cluster.client(1, &["--timeout=1s", "put", "'a'", "2"]).status.success());
     cluster.start_server(1);
     cluster.server(2).wait_for_log("waiting to be added");

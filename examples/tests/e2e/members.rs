@@ -8,12 +8,8 @@ use serde_json::Value;
 use crate::support::{Cluster, DEADLINE, ProgramOutput, run_program, wait_for, wait_until};
 use crate::verdict::DEGRADED;
 
-fn address(cluster: &Cluster, id: u16) -> String {
-    format!("127.0.0.1:{}", cluster.base_port + id)
-}
-
 fn add(cluster: &Cluster, id: u16) -> ProgramOutput {
-    cluster.client(9, &["--timeout=30s", "add", &id.to_string(), &address(cluster, id)])
+    cluster.client(9, &["--timeout=30s", "add", &id.to_string(), &cluster.address(id)])
 }
 
 fn remove(cluster: &Cluster, id: u16) -> ProgramOutput {
@@ -25,7 +21,7 @@ fn voters(cluster: &Cluster, line: &Value) -> Vec<u64> {
     let members = line["result"].as_array().unwrap();
     for member in members {
         let id = member["server"].as_u64().unwrap();
-        assert_eq!(member["address"], address(cluster, id as u16), "{line}");
+        assert_eq!(member["address"], cluster.address(id as u16), "{line}");
     }
     let votes = members.iter().filter(|member| member["standing"] == "votes");
     votes.map(|member| member["server"].as_u64().unwrap()).collect()
@@ -57,7 +53,7 @@ fn m11_a_stopped_cluster_starts_on_other_ports() {
     cluster.kill_all();
     cluster.change_ports();
     // The list loses the removed server, and gains the added one.
-    let listed = [1, 2, 4].map(|id| format!("{id}={}", address(&cluster, id)));
+    let listed = [1, 2, 4].map(|id| format!("{id}={}", cluster.address(id)));
     cluster.options.push(format!("--peers={}", listed.join(",")).leak());
     // Server 4 is needed for a majority.
     [1, 4].into_iter().for_each(|id| cluster.start_server(id));
@@ -97,7 +93,7 @@ fn a_learner_becomes_a_voter_then_the_leader_and_stops_once_it_is_removed() {
     let mut cluster = Cluster::with_spare_ports(3, 4);
     (1..=4).for_each(|id| cluster.start_server(id));
     cluster.leader();
-    let added = cluster.client(9, &["--timeout=30s", "add", "4", &address(&cluster, 4), "learner"]).ok();
+    let added = cluster.client(9, &["--timeout=30s", "add", "4", &cluster.address(4), "learner"]).ok();
     assert_eq!(voters(&cluster, &added), [1, 2, 3]);
     assert_eq!(added["result"][3]["standing"], MemberRole::Learner.to_string());
     let early = cluster.client(9, &["transfer", "4"]);
@@ -155,8 +151,7 @@ fn a_new_server_replaces_a_failed_one() {
 /// Without `--join`, this server would create the second cluster.
 #[test]
 fn m10_an_initial_member_that_lost_its_files_joins_instead_of_creating_a_second_cluster() {
-    let mut cluster = Cluster::with_spare_ports(1, 3);
-    cluster.start_all();
+    let mut cluster = Cluster::start_growable(3);
     cluster.client(1, &["put", "'a'", "1"]).ok();
     for id in [2, 3] {
         cluster.start_server(id);
@@ -170,7 +165,7 @@ fn m10_an_initial_member_that_lost_its_files_joins_instead_of_creating_a_second_
     cluster.start_server(1);
     let get = |timeout| cluster.client(2, &[timeout, "get", "'a'"]);
     assert_eq!(get("--timeout=2s").status.code(), Some(3), "it has no data and no peers");
-    let again = cluster.client(9, &["--servers=3", "--timeout=30s", "add", "1", &address(&cluster, 1)]);
+    let again = cluster.client(9, &["--servers=3", "--timeout=30s", "add", "1", &cluster.address(1)]);
     assert_eq!(voters(&cluster, &again.ok()), [1, 2, 3]);
     assert_eq!(get("--timeout=30s").ok()["result"], "1");
     cluster.converged();
@@ -249,10 +244,10 @@ fn errors_of_membership_commands_name_the_cause() {
     let error = |words: &[&str], code| cluster.client(9, words).code(code).error();
     let unknown = error(&["remove", "77"], 1);
     assert!(unknown.contains("server 77"), "{unknown}");
-    let taken = error(&["add", "4", &address(&cluster, 2)], 1);
+    let taken = error(&["add", "4", &cluster.address(2)], 1);
     assert!(taken.contains("the address of server 2"), "{taken}");
 
-    let new_address = address(&cluster, 4);
+    let new_address = cluster.address(4);
     // Only the leader can name the obstacle, so it must give up before the client does. On a busy machine, a short timeout
     // may end before the request has reached the leader, so the timeout doubles.
     let mut seconds = 1;
@@ -289,7 +284,7 @@ fn errors_of_membership_commands_name_the_cause() {
 fn invalid_membership_commands_fail() {
     let cluster = Cluster::new(3);
     run_program(cluster.server_command(0).arg("--join"), "").code(1).logs("ids are 1 to 3");
-    cluster.client(9, &["--timeout=1s", "add", "4", &address(&cluster, 4)]).code(3);
+    cluster.client(9, &["--timeout=1s", "add", "4", &cluster.address(4)]).code(3);
     assert_eq!(cluster.client(9, &["add", "4"]).status.code(), Some(2));
 }
 
@@ -348,6 +343,8 @@ fn a_backup_is_restored_as_a_new_cluster() {
     std::fs::write(&incomplete, b"\x1f\x8b as from gzip").unwrap();
     restore(&incomplete).code(1).logs("unpack it");
     restore(&backup).code(0);
+    // A server that lists only itself needs this option before its cluster can grow.
+    other.options = vec!["--join"];
     other.start_server(1);
     other.start_server(2);
     assert_eq!(other.client(1, &["scan"]).ok()["result"], saved["result"]);

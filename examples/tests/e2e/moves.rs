@@ -29,7 +29,8 @@ struct StopWriter<'a>(&'a Site);
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn m10_m11_no_write_is_lost_while_a_cluster_grows_moves_and_replaces_its_servers() {
     let site = Site::new();
-    let founder = site.start(1, "a", &[]);
+    let founder = site.start(1, "a", &["--join"]);
+    site.client(&["init"]).ok();
     std::thread::scope(|threads| {
         threads.spawn(|| site.write_until_done());
         let _stop = StopWriter(&site);

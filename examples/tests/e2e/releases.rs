@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::support::{Cluster, DEADLINE, run_program, wait_until};
+use crate::support::{Cluster, DEADLINE, copy_directory, run_program, wait_until};
 
 #[test]
 fn the_store_opens_the_directory_and_the_backup_of_each_release() {
@@ -171,18 +171,6 @@ fn fixture_to_write(name: &str) -> Option<PathBuf> {
     }
     fs::create_dir_all(&fixture).unwrap();
     Some(fixture)
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy_directory(&entry.path(), &target);
-        } else {
-            fs::write(target, fs::read(entry.path()).unwrap()).unwrap();
-        }
-    }
 }
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases");

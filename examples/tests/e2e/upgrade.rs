@@ -1,13 +1,13 @@
 //! Upgrades of the key-value store.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raft_core::status::Notice;
 use serde_json::{Value, json};
 
 use crate::redis_keys::assert_transactions_work;
-use crate::support::{Cluster, Process, run_program, wait_for, wait_until};
+use crate::support::{Cluster, Process, contents, run_program, wait_for, wait_until};
 
 #[test]
 #[ignore = "needs the programs of two releases: run .ci/upgrade"]
@@ -121,6 +121,90 @@ fn the_status_of_each_release_shows_the_servers_of_the_other() {
 }
 
 #[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn m10_a_lost_disk_rejoins_while_the_releases_are_mixed_and_a_rollback_keeps_all_data() {
+    const OLD_SERVER: u16 = 1;
+    const NEW_SERVER: u16 = 2;
+    const LOST: u16 = 3;
+    let [old, new] = releases();
+    for (leader, on_new_disk) in [(OLD_SERVER, &old), (OLD_SERVER, &new), (NEW_SERVER, &old), (NEW_SERVER, &new)] {
+        println!("server {leader} leads, and the new disk runs {}", on_new_disk.display());
+        let mut cluster = Cluster::new(3);
+        cluster.programs = old.clone();
+        cluster.start_all();
+        cluster.put_numbers(10, &[]);
+        restart(&mut cluster, NEW_SERVER, &new);
+        restart(&mut cluster, LOST, &new);
+        make_leader(&cluster, leader);
+
+        replace_disk(&mut cluster, LOST, on_new_disk);
+        // The old release knows no vacant seat, so the member returns as a learner.
+        cluster.server(leader).wait_for_log("the members are 1,2, learners 3");
+        // The new disk is needed for a quorum.
+        cluster.kill(leader);
+        cluster.put_numbers(20, &[]);
+
+        for id in [leader, NEW_SERVER, LOST] {
+            restart(&mut cluster, id, &old);
+        }
+        assert_each_server_is_dispensable(&mut cluster, 20);
+    }
+}
+
+#[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn m10_the_old_release_reads_a_log_in_which_a_seat_was_vacant() {
+    let [old, new] = releases();
+    let mut cluster = Cluster::new(3);
+    // A cluster that the new release has founded would begin with the new version of the store.
+    cluster.programs = old.clone();
+    cluster.start_all();
+    cluster.put_numbers(10, &[]);
+    (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
+    replace_disk(&mut cluster, 3, &new);
+    assert_eq!(cluster.server(1).log_line_count("learners 3"), 0, "the seat was not vacated");
+    cluster.put_numbers(20, &[]);
+
+    (1..=3).for_each(|id| drop(restart(&mut cluster, id, &old)));
+    assert_each_server_is_dispensable(&mut cluster, 20);
+}
+
+#[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn a_voter_that_never_ran_under_the_old_release_joins_after_the_upgrade() {
+    let [old, new] = releases();
+    let mut cluster = Cluster::new(3);
+    cluster.programs = old;
+    (1..=2).for_each(|id| cluster.start_server(id));
+    cluster.put_numbers(10, &[]);
+    assert!(!cluster.server_dir(3).exists(), "the old release has recorded a disk for server 3");
+
+    (1..=2).for_each(|id| drop(restart(&mut cluster, id, &new)));
+    cluster.put_numbers(20, &[]);
+    restart(&mut cluster, 3, &new);
+    assert_each_server_is_dispensable(&mut cluster, 20);
+}
+
+#[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn a_first_start_with_mixed_releases_logs_why_it_waits() {
+    let [old, new] = releases();
+    let mut cluster = Cluster::new(3);
+    cluster.peers = vec![cluster.peers_option(&[1, 2, 3])];
+    for (id, release) in [(3, &old), (1, &new), (2, &new)] {
+        cluster.programs = release.clone();
+        cluster.start_server(id);
+    }
+    for id in [1, 2] {
+        cluster.server(id).wait_for_log("server 3 runs an older release: use the same release on all servers");
+    }
+
+    cluster.start_server(3);
+    cluster.put_numbers(1, &[]);
+    cluster.converged();
+}
+
+#[test]
 fn a_server_refuses_files_of_the_previous_format() {
     let cluster = Cluster::new(3);
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v13");
@@ -147,11 +231,34 @@ fn restart(cluster: &mut Cluster, id: u16, programs: &Path) -> Value {
     })
 }
 
-fn status(cluster: &Cluster, id: u16) -> Value {
-    cluster.statuses().into_iter().find(|status| status["server"] == id).unwrap_or_default()
+fn make_leader(cluster: &Cluster, id: u16) {
+    wait_until("the transfer of leadership", || {
+        cluster.client(1, &["transfer", &id.to_string()]);
+        cluster.leader() == id
+    });
 }
 
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| !path.ends_with("LOCK"));
-    paths.map(|path| (path.file_name().unwrap().into(), std::fs::read(path).unwrap())).collect()
+/// Starts a server with an empty directory and these programs, and waits until it has rejoined.
+fn replace_disk(cluster: &mut Cluster, id: u16, programs: &Path) {
+    cluster.kill(id);
+    cluster.delete_files(id);
+    cluster.programs = programs.into();
+    cluster.start_server(id);
+    cluster.server(id).wait_for_log(&Notice::Rejoined.to_string());
+}
+
+/// Checks that any two of the three servers form a quorum, and have the numbers below `count`.
+fn assert_each_server_is_dispensable(cluster: &mut Cluster, count: u32) {
+    for id in 1..=3 {
+        wait_until("a healthy cluster", || cluster.client(1, &["status"]).status.success());
+        cluster.kill(id);
+        cluster.client(1, &["put", "'without'", &id.to_string()]).ok();
+        cluster.assert_stored("--timeout=30s", (0..count).map(|n| (n, n)));
+        cluster.start_server(id);
+    }
+    cluster.converged();
+}
+
+fn status(cluster: &Cluster, id: u16) -> Value {
+    cluster.statuses().into_iter().find(|status| status["server"] == id).unwrap_or_default()
 }

@@ -346,7 +346,7 @@ fn servers_run_and_replicate_without_a_tokio_runtime() -> Result<(), Cause> {
 
     // The booking survives a restart, and reaches a second server over TCP.
     block_on(async {
-        let first = raft_net_tcp::start(options(1), Seats::default()).await?;
+        let first = raft_net_tcp::start(options(1).join("127.0.0.1:0"), Seats::default()).await?;
         first.add_member(1, first.address().unwrap()).await?;
         let second = raft_net_tcp::start(options(2).join("127.0.0.1:0"), Seats::default()).await?;
         first.add_member(2, second.address().unwrap()).await?;

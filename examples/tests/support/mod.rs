@@ -14,10 +14,12 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 
+mod directories;
 mod proxy;
 mod registers;
 mod users;
 
+pub use directories::{contents, copy_directory};
 pub use proxy::Proxy;
 pub use registers::{CheckingClients, KeyLoad};
 pub use users::{PASSWORD, token};
@@ -80,6 +82,16 @@ impl Cluster {
     pub fn start_with(count: u16, options: &[&'static str]) -> Self {
         let mut cluster = Self { options: options.into(), ..Self::new(count) };
         cluster.start_all();
+        cluster
+    }
+
+    /// Starts server 1 as the only member of a cluster that can grow to `count` servers.
+    pub fn start_growable(count: u16) -> Self {
+        let mut cluster = Self::with_spare_ports(1, count);
+        cluster.options = vec!["--join"];
+        cluster.start_server(1);
+        cluster.options.clear();
+        cluster.client(1, &["init"]).ok();
         cluster
     }
 
@@ -156,6 +168,16 @@ impl Cluster {
 
     pub fn redis_port(&self, id: u16) -> u16 {
         self.base_port + self.count + id
+    }
+
+    /// Returns the option `--peers` with these servers, at their usual ports.
+    pub fn peers_option(&self, ids: &[u16]) -> String {
+        let entries: Vec<String> = ids.iter().map(|id| format!("{id}={}", self.address(*id))).collect();
+        format!("--peers={}", entries.join(","))
+    }
+
+    pub fn address(&self, id: u16) -> String {
+        format!("127.0.0.1:{}", self.base_port + id)
     }
 
     /// All servers must be stopped.

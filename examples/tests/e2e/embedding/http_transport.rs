@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use raft_core::config::SharedSettings;
-use raft_core::internals::Greeting;
+use raft_core::internals::Greeting28;
 use raft_core::message::Body;
 use raft_core::{Message, NodeId, Term};
 use raft_net_tcp::codec;
@@ -23,7 +23,7 @@ fn it_keeps_every_write_from_init_to_a_restore() {
     let service = Service::new();
     let mut servers = vec![service.start(1), service.start(2)];
     let refusal = ask(&servers[0], "init");
-    assert!(refusal.contains("server 3 at"), "{refusal}");
+    assert!(refusal.contains("server 3 does not respond"), "{refusal}");
     servers.push(service.start(3));
     assert_eq!(ask(&servers[1], "init"), "created the cluster");
     assert_eq!(ask(&servers[0], "init"), "the cluster already exists");
@@ -70,8 +70,8 @@ fn it_only_accepts_messages_from_servers_and_under_their_own_id() {
     let mut settings = SharedSettings::default();
     settings.set("cluster", "another");
     let greeting =
-        Greeting { is_response: true, is_empty: true, initial_members: Vec::new(), receiver: None, settings };
-    let body = codec::encode(&Message::new(NodeId(2), NodeId(1), Term(0), Body::Greeting(greeting.into())));
+        Greeting28 { is_response: true, is_empty: true, initial_members: Vec::new(), receiver: None, settings };
+    let body = codec::encode(&Message::new(NodeId(2), NodeId(1), Term(0), Body::Greeting28(greeting.into())));
     let head = format!("POST /messages HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
     let request = [head.as_bytes(), &body].concat();
 
