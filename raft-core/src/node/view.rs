@@ -87,11 +87,6 @@ impl<S> Node<S> {
         self.founding.address(id)
     }
 
-    /// Whether this server may have peers that are in no configuration.
-    pub(crate) fn may_have_founders(&self) -> bool {
-        self.is_empty() || self.founding.lists().next().is_some()
-    }
-
     /// Whether this peer has sent a greeting since this server's start.
     pub(crate) fn has_greeted(&self, peer: NodeId) -> bool {
         self.peers.has_greeted(peer)

@@ -300,3 +300,46 @@ pub(crate) fn too_large_response() -> ResponseBody {
     let limit = u64::try_from(CLIENT_FRAME_BYTES_MAX).unwrap_or(u64::MAX);
     ResponseBody::Refused(Refusal::TooLarge { limit })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::protocol::ResponseBody;
+    use crate::wire::protocol_28::tests::{PATIENCE, greet, listen};
+    use crate::wire::protocol_28::translate_response;
+    use crate::wire::status::tests::full_status;
+
+    #[tokio::test]
+    async fn the_gateway_and_the_server_behind_a_tunnel_each_get_their_own_version() {
+        for (gateway, far, connections) in [(29, 29, 1), (28, 29, 2), (29, 28, 2), (28, 28, 3)] {
+            let (listener, address) = listen().await;
+            let expected = Response { number: 1, body: ResponseBody::Status(full_status().into()) };
+            let mut response = expected.clone();
+            let servers = async move {
+                for _ in 0..connections {
+                    let socket = &mut listener.accept().await.unwrap().0;
+                    if greet(socket, 1, gateway).await && greet(socket, 2, far).await {
+                        match far {
+                            28 => {
+                                handshake::send(
+                                    socket,
+                                    FrameKind::Response,
+                                    &translate_response(&mut response).unwrap(),
+                                )
+                                .await
+                            }
+                            _ => handshake::send(socket, FrameKind::Response, &response).await,
+                        }
+                        .unwrap();
+                    }
+                }
+            };
+            let identity = Identity { cluster: [7; 16], group: GroupId(0), client: 9, role: Role::Client, tls: None };
+            let client = async {
+                let connected = ClientConnection::connect_through(&address, None, NodeId(2), &identity, || {}).await;
+                assert_eq!(connected.unwrap().receive().await.unwrap(), expected);
+            };
+            timeout(PATIENCE, async { tokio::join!(client, servers) }).await.unwrap();
+        }
+    }
+}

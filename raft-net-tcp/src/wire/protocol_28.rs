@@ -179,13 +179,12 @@ const CHANGE_TIMED_OUT: u32 = 13;
 const STATUS: u32 = 19;
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use raft_core::GroupId;
     use tokio::net::{TcpListener, TcpStream};
     use tokio::time::timeout;
 
     use super::*;
-    use crate::client::connection::{ClientConnection, Identity};
     use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
     use crate::wire::handshake::{self, Role};
     use crate::wire::status::tests::full_status;
@@ -254,7 +253,7 @@ mod tests {
     }
 
     /// Runs the handshake as a server that speaks only `version`, and returns whether it accepted the hello.
-    async fn greet(socket: &mut TcpStream, id: u32, version: u32) -> bool {
+    pub(crate) async fn greet(socket: &mut TcpStream, id: u32, version: u32) -> bool {
         let hello = handshake::receive_hello(socket, &mut FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX)).await.unwrap();
         if hello.version == version {
             handshake::send(socket, FrameKind::Hello, &hello.response(NodeId(id), 1)).await.unwrap();
@@ -265,7 +264,7 @@ mod tests {
         hello.version == version
     }
 
-    async fn listen() -> (TcpListener, String) {
+    pub(crate) async fn listen() -> (TcpListener, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         (listener, address)
@@ -299,41 +298,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn the_gateway_and_the_server_behind_a_tunnel_each_get_their_own_version() {
-        for (gateway, far, connections) in [(29, 29, 1), (28, 29, 2), (29, 28, 2), (28, 28, 3)] {
-            let (listener, address) = listen().await;
-            let expected = Response { number: 1, body: ResponseBody::Status(full_status().into()) };
-            let mut response = expected.clone();
-            let servers = async move {
-                for _ in 0..connections {
-                    let socket = &mut listener.accept().await.unwrap().0;
-                    if greet(socket, 1, gateway).await && greet(socket, 2, far).await {
-                        match far {
-                            VERSION => {
-                                handshake::send(
-                                    socket,
-                                    FrameKind::Response,
-                                    &translate_response(&mut response).unwrap(),
-                                )
-                                .await
-                            }
-                            _ => handshake::send(socket, FrameKind::Response, &response).await,
-                        }
-                        .unwrap();
-                    }
-                }
-            };
-            let identity = Identity { cluster: [7; 16], group: GroupId(0), client: 9, role: Role::Client, tls: None };
-            let client = async {
-                let connected = ClientConnection::connect_through(&address, None, NodeId(2), &identity, || {}).await;
-                assert_eq!(connected.unwrap().receive().await.unwrap(), expected);
-            };
-            timeout(PATIENCE, async { tokio::join!(client, servers) }).await.unwrap();
-        }
-    }
-
-    const PATIENCE: Duration = Duration::from_secs(60);
+    pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
     /// The encoding of `full_status()` in release 0.4.0, without its details.
     const STATUS_HEX: &str = "\

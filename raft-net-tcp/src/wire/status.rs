@@ -149,14 +149,14 @@ pub(super) mod named_fields {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use raft_typed::codec;
 
     use super::*;
     use crate::wire::protocol::ResponseBody;
 
     /// Returns a status in which every field is set, and neighbouring fields differ.
-    pub(in crate::wire) fn full_status() -> ServerStatus {
+    pub(crate) fn full_status() -> ServerStatus {
         // These two types can't be constructed outside their crate.
         let member = codec::decode(&codec::encode(&(NodeId(1), MemberRole::Learner, Some("a:1")))).unwrap();
         let upgrade = codec::decode(&codec::encode(&(17_u32, vec![NodeId(2)]))).unwrap();

@@ -116,6 +116,11 @@ impl<S: Storage> Node<S> {
         ids
     }
 
+    /// Whether this server may have peers that are in no configuration.
+    pub(crate) fn may_have_founders(&self) -> bool {
+        self.is_empty() || self.founding.lists().next().is_some()
+    }
+
     /// Returns the proposal for an `init` with these members, or else with this server's own list.
     pub(crate) fn proposal_for_init(&self, members: Option<&Configuration>) -> Result<Proposal, InitRefusal> {
         // A server with data can answer even while the others are down.
