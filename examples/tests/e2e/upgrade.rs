@@ -113,9 +113,10 @@ fn the_status_of_each_release_shows_the_servers_of_the_other() {
     assert!(!healthy_status(&mut cluster, &new).stdout.contains("releases differ"));
 
     (1..=2).for_each(|id| drop(restart(&mut cluster, id, &new)));
+    let old_release = status(&cluster, 3)["release"].as_str().unwrap().to_owned();
     for leader in ["1", "3"] {
         cluster.client(1, &["transfer", leader]).ok();
-        healthy_status(&mut cluster, &new).prints("the releases differ: ").prints("-old on server 3; ");
+        healthy_status(&mut cluster, &new).prints(&format!("the releases differ: {old_release} on server 3; "));
         healthy_status(&mut cluster, &old);
     }
 }
