@@ -48,6 +48,8 @@ async fn m12_two_wiped_servers_create_no_cluster_beside_the_third() {
     let [one, two, _three] = start_three(&network, |_| ()).await;
     one.init().await.unwrap();
     network.drop_if(involves::<3>);
+    // Otherwise server 2 could still report its data to the new disk of server 1.
+    two.shutdown().await.unwrap();
     let one = network.wipe(&one, joins).await;
     let two = network.wipe(&two, joins).await;
 

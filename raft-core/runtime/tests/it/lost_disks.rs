@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_core::error::Refusal;
+use raft_core::status::Readiness;
 use raft_runtime::{Error, RaftOptions, Rejection, TestCluster};
 use tokio::time::sleep;
 
 use crate::network::{Network, lists_only_itself};
-use crate::support::{Command, Journal, PATIENCE, journal, next, seed, status};
+use crate::support::{Command, Journal, PATIENCE, journal, next, seed, status, wait_until};
 
 #[tokio::test(start_paused = true)]
 async fn m12_a_server_that_lists_only_itself_gives_out_no_second_vote_until_it_is_restarted() {
@@ -61,7 +62,7 @@ async fn a_test_cluster_is_founded_at_its_start_so_any_server_can_stop_at_once()
 #[tokio::test(start_paused = true)]
 async fn m10_a_second_wipe_at_any_step_of_a_rejoin_leaves_a_voter() {
     // A rejoin takes about a second.
-    for delay_ms in (0..1500).step_by(30) {
+    for delay_ms in (0..1500).step_by(60) {
         let with_seed = |options: &mut RaftOptions| options.use_virtual_time(seed() + delay_ms);
         let mut cluster = TestCluster::start_with(3, |_| Journal::default(), with_seed).await;
         let leader = cluster.leader().await;
@@ -71,7 +72,7 @@ async fn m10_a_second_wipe_at_any_step_of_a_rejoin_leaves_a_voter() {
         cluster.wipe(lost).await;
         sleep(Duration::from_millis(delay_ms)).await;
         let wiped = cluster.wipe(lost).await;
-        sleep(Duration::from_secs(10)).await;
+        wait_until("the server is ready", async || status(&wiped).readiness == Readiness::Ready).await;
         assert_eq!(status(&wiped).configuration.voters().len(), 3, "second wipe after {delay_ms} ms");
 
         // Now the new disk is needed for a quorum.

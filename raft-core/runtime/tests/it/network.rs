@@ -42,7 +42,7 @@ impl Network {
         Raft::builder(options).storage(storage).transport(transport).start(Journal::default()).await.unwrap()
     }
 
-    /// Stops a server, and starts it with an empty disk.
+    /// Stops a server if it runs, and starts it with an empty disk.
     pub(crate) async fn wipe(&self, raft: &Raft<Journal>, change: fn(&mut RaftOptions)) -> Raft<Journal> {
         raft.shutdown().await.unwrap();
         self.disks.lock().unwrap().remove(&raft.id().0);
