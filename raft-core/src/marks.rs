@@ -141,7 +141,6 @@ marks! {
 
     FoundingPromised "A disk promises the first configuration of a cluster (M12)."
     ClusterFounded "A server writes the configuration that all of its disks have promised (M12)."
-    GrowthOfSoleFounderRefused "A cluster may not grow, because its only voter would found alone again (M12)."
     LineageAdopted "An empty server takes over the lineage of a peer (M12)."
     OtherLineageRefused "A server refuses a peer of another lineage (M13)."
 

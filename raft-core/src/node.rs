@@ -26,7 +26,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::traits::storage::Storage;
 use crate::types::action::{Action, HardState, RoleName};
-use crate::types::config::{Config, LeaderLease};
+use crate::types::config::{Config, FormerMembership, LeaderLease};
 use crate::types::error::{Fault, PeerFault, StartError, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{Body, Message};
@@ -80,6 +80,8 @@ pub struct Node<S> {
     leader_disk: (NodeId, Incarnation),
     /// Whether this server is empty, and its cluster expects another disk under its id (`incarnation.rs`).
     has_lost_disk: bool,
+    /// What a sole founder has learned about the cluster that it belonged to before (`lineage.rs`).
+    other_cluster: Option<FormerMembership>,
 
     // Persistent state (Figure 2).
     current_term: Term,
@@ -190,6 +192,7 @@ impl<S: Storage> Node<S> {
             // A placeholder until the first message from a leader. An unknown incarnation means any disk.
             leader_disk: (NodeId(0), Incarnation::UNKNOWN),
             has_lost_disk: false,
+            other_cluster: None,
             current_term,
             voted_for,
             log,
@@ -222,6 +225,7 @@ impl<S: Storage> Node<S> {
             fault: None,
         };
 
+        node.check_no_other_cluster()?;
         node.reset_election_timer();
         if node.current_term > Term(0) && node.may_have_other_leader() {
             // This server may have promised its leader not to vote, shortly before it restarted.

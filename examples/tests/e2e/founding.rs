@@ -1,9 +1,9 @@
 //! A server logs where it founds a cluster, and a cluster that grew from one server isn't founded again (fault M12).
 
 use raft_core::NodeId;
-use raft_core::error::{Fault, Refusal};
+use raft_core::error::{Fault, Refusal, StartError};
 
-use crate::support::{Cluster, Process, wait_until};
+use crate::support::{Cluster, Process, program, run_program, wait_until};
 
 #[test]
 fn a_server_logs_the_absolute_path_of_a_new_cluster() {
@@ -59,8 +59,11 @@ fn m12_a_sole_founder_halts_and_keeps_its_files_when_its_former_cluster_addresse
     assert!(!ask_server_1(&cluster, &["--timeout=1s", "put", "'a'", "2"]).status.success());
     assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "1");
 
-    // The operator can still save its writes.
+    // It doesn't serve after a restart either, but the operator can still save its writes.
+    let dir = cluster.server_dir(1);
+    let is_marker = |file: std::fs::DirEntry| file.file_name().to_string_lossy().starts_with("rejoining");
+    wait_until("the marker", || dir.read_dir().unwrap().flatten().any(is_marker));
     cluster.kill_all();
-    cluster.start_server(1);
-    assert_eq!(ask_server_1(&cluster, &["get", "'precious'"]).ok()["result"], "100");
+    run_program(&mut cluster.server_command(1), "").code(1).logs(&StartError::OtherCluster.to_string());
+    run_program(program("chain").arg("export").arg(&dir), "").code(0).prints("precious");
 }

@@ -251,7 +251,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_open_to_all = message.body.is_greeting() || matches!(message.body, Body::Recovery(_));
         // The node refuses a server of another lineage by itself (`greeting.rs`).
         let is_other_lineage = node.lineage().is_known() && message.lineage != node.lineage();
-        if may_be_member || is_open_to_all || is_other_lineage { Some(message) } else { None }
+        // This server may lead because it runs on an old copy, from before the sender was added (fault D10).
+        let is_own_leader = message.body.is_from_leader()
+            && message.to_incarnation.is_known()
+            && message.to_incarnation == node.incarnation();
+        if may_be_member || is_open_to_all || is_other_lineage || is_own_leader { Some(message) } else { None }
     }
 
     /// Records the address and the versions in a cluster message, checks its sender, and dispatches its content.

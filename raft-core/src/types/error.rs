@@ -137,6 +137,13 @@ pub enum StartError {
         /// The call, and the message of the panic.
         what: String,
     },
+    /// An earlier run has halted with [`Fault::OtherCluster`].
+    #[error(
+        "this server has founded a cluster of its own, but it was a member of another cluster before. Its files are \
+         unchanged: save any writes that only they have, and then start it with an empty directory and the option join \
+         (--join)"
+    )]
+    OtherCluster,
 }
 
 /// An intact entry that this program cannot decode. A server that skipped it would have another state than those that

@@ -223,6 +223,14 @@ pub enum Notice {
         /// The entry.
         index: LogIndex,
     },
+    /// This server has started as one of several voters, but would found a second cluster if it lost its disk (fault
+    /// M12).
+    WouldFoundAlone,
+    /// No leader has recorded the disk of this voter, so it can't vote. Only release 0.4.0 has left such voters.
+    DiskUnrecorded {
+        /// The voter.
+        id: NodeId,
+    },
 }
 
 /// Why a leader has become a follower.
@@ -241,6 +249,11 @@ pub enum StepDownReason {
     },
     /// It is no longer a voter, and no voter has taken over in time (§6).
     NoVoter,
+    /// A peer has reported a committed entry that its log lacks (fault D10).
+    LacksCommittedEntry {
+        /// The peer.
+        peer: NodeId,
+    },
 }
 
 /// The level at which to log a [`Notice`].
@@ -274,6 +287,8 @@ impl Notice {
             | Self::MemberAwaited { .. }
             | Self::FoundingBlocked(_)
             | Self::CommittedEntryAwaited { .. }
+            | Self::WouldFoundAlone
+            | Self::DiskUnrecorded { .. }
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
             | Self::MachineStalled { .. }
@@ -349,6 +364,14 @@ impl fmt::Display for Notice {
                 "waiting for a leader that has entry {index}: server {peer} has reported it as committed, and this server \
                  lacks it. Start server {peer}, or another server that has the entry"
             ),
+            Self::WouldFoundAlone => f.write_str(
+                "this server lists only itself, so it would create a second cluster if it lost its disk: restart it with \
+                 the option join (--join) or with a list of all members",
+            ),
+            Self::DiskUnrecorded { id } => write!(
+                f,
+                "server {id} cannot vote until a leader has reached it: a majority of the other servers must be running"
+            ),
             Self::PeerRepairing { peer } => {
                 write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
             }
@@ -403,6 +426,9 @@ impl fmt::Display for StepDownReason {
             Self::DiskStalled => f.write_str("the disk has completed no write within the election timeout"),
             Self::HigherTerm { peer } => write!(f, "server {peer} has a higher term"),
             Self::NoVoter => f.write_str("this server is no longer a voter"),
+            Self::LacksCommittedEntry { peer } => {
+                write!(f, "server {peer} has a committed entry that this server lacks")
+            }
         }
     }
 }

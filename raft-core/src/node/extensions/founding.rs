@@ -116,11 +116,6 @@ impl<S: Storage> Node<S> {
         ids
     }
 
-    /// Whether this server may have peers that are in no configuration.
-    pub(crate) fn may_have_founders(&self) -> bool {
-        self.is_empty() || self.founding.lists().next().is_some()
-    }
-
     /// Returns the proposal for an `init` with these members, or else with this server's own list.
     pub(crate) fn proposal_for_init(&self, members: Option<&Configuration>) -> Result<Proposal, InitRefusal> {
         // A server with data can answer even while the others are down.
@@ -154,6 +149,9 @@ impl<S: Storage> Node<S> {
     /// for.
     pub(in crate::node) fn tick_founding(&mut self) {
         if !self.is_empty() && !self.awaits_lineage() {
+            if self.now == 1 && self.identity.incarnation.is_known() {
+                self.report_weak_voters();
+            }
             // The first entry may have come from a leader.
             self.founding = Founding::default();
             return;
@@ -272,6 +270,17 @@ impl<S: Storage> Node<S> {
             }
         }
         self.founding.reported = obstacles;
+    }
+
+    /// Warns after a start about voters that release 0.4.0 or a change of the options has left unprotected.
+    fn report_weak_voters(&mut self) {
+        let members = self.configurations.current().clone();
+        if self.config.would_found_alone() && members.voters().len() > 1 {
+            self.notify(Notice::WouldFoundAlone);
+        }
+        for id in members.voters().iter().copied().filter(|id| !members.incarnation(*id).is_known()) {
+            self.notify(Notice::DiskUnrecorded { id });
+        }
     }
 
     /// Returns the current report of a server, which may be this one.

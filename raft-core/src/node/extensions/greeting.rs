@@ -122,25 +122,33 @@ impl<S: Storage> Node<S> {
         self.awaited_peers().into_iter().for_each(|peer| self.greet(peer));
     }
 
-    /// Returns the peers whose greetings this server lacks: founders without a recent report, and members that haven't
-    /// greeted it since its start.
+    /// Whether this server may be greeting peers that are in no configuration: founders, or listed servers.
+    pub(crate) fn may_greet_non_members(&self) -> bool {
+        self.is_empty() || self.founding.lists().next().is_some() || self.now < self.peers.start_wait_end()
+    }
+
+    /// Returns the peers whose greetings this server lacks: founders without a recent report, and members or listed
+    /// servers that haven't greeted it since its start.
     pub(crate) fn awaited_peers(&self) -> Vec<NodeId> {
         // A follower gets all that it needs from its leader.
         let is_following = self.leader().is_some_and(|leader| leader != self.config.id);
         if is_following || !self.identity.incarnation.is_known() {
             return Vec::new();
         }
+        let mut peers = self.ungreeted_in_list();
         if self.is_empty() {
             let lifetime = self.config.election_timeout_ticks.into();
-            let mut founders = self.other_founders();
-            founders.retain(|id| self.peers.report(*id, self.now, lifetime).is_none());
-            founders.extend(self.ungreeted_in_list());
-            return founders;
+            let founders = self.other_founders().into_iter();
+            peers.extend(founders.filter(|id| self.peers.report(*id, self.now, lifetime).is_none()));
+        } else {
+            // An idle leader calls this for each heartbeat, so it must not allocate unless a member is missing.
+            let current = self.configurations.current();
+            let members = current.voters().iter().chain(current.voters_outgoing()).chain(current.learners());
+            peers.extend(members.filter(|id| **id != self.config.id && !self.peers.has_greeted(**id)));
         }
-        // An idle leader calls this for each heartbeat, so it must not allocate unless a member is missing.
-        let current = self.configurations.current();
-        let members = current.voters().iter().chain(current.voters_outgoing()).chain(current.learners());
-        members.copied().filter(|id| *id != self.config.id && !self.peers.has_greeted(*id)).collect()
+        peers.sort_unstable();
+        peers.dedup();
+        peers
     }
 
     /// Records what a greeting reports, and refuses or accepts its sender.
@@ -200,7 +208,8 @@ impl<S: Storage> Node<S> {
             Ok(_) if has_other_setting => Err(InitRefusal::OtherSettings(from)),
             report => report.clone(),
         };
-        let is_wanted = self.configurations.current().is_member(from) || self.other_founders().contains(&from);
+        let is_listed = self.configurations.current().is_member(from) || self.config.addresses.contains_key(&from);
+        let is_wanted = is_listed || self.other_founders().contains(&from);
         self.peers.record_greeting(from, report, self.now, is_wanted);
     }
 

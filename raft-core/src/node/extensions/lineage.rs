@@ -28,7 +28,8 @@ use crate::node::Node;
 use crate::node::extensions::founding::FOUNDING_TERM;
 use crate::traits::storage::Storage;
 use crate::types::action::WriteOp;
-use crate::types::error::Fault;
+use crate::types::config::FormerMembership;
+use crate::types::error::{Fault, StartError};
 use crate::types::message::Message;
 use crate::types::quorum::Configuration;
 use crate::types::{Incarnation, LineageId, LogIndex};
@@ -52,6 +53,8 @@ impl<S: Storage> Node<S> {
         // second one. Its clients expect the data of the first.
         let is_for_other_disk = !expected.matches(self.identity.incarnation);
         if is_for_other_disk && self.has_founded_alone() && message.settings == self.settings.digest() {
+            let lineage = message.lineage;
+            self.other_cluster = Some(FormerMembership { lineage, was_voter: true, disk: expected, was_reset: false });
             return Err(Fault::OtherCluster { peer: message.from });
         }
 
@@ -94,6 +97,17 @@ impl<S: Storage> Node<S> {
         if !self.hard_state_changed {
             self.persist(WriteOp::HardState(self.hard_state()));
         }
+    }
+
+    /// Returns the membership in another cluster that has halted this server. Like that of a rejoin, the caller stores it.
+    pub(crate) const fn other_cluster(&self) -> Option<FormerMembership> {
+        self.other_cluster
+    }
+
+    /// Checks that an earlier run hasn't halted for that reason. The server would serve until it's contacted again.
+    pub(in crate::node) fn check_no_other_cluster(&self) -> Result<(), StartError> {
+        let is_foreign = self.config.rejoin.is_some_and(|former| former.lineage.is_foreign_to(self.lineage));
+        if is_foreign && self.has_founded_alone() { Err(StartError::OtherCluster) } else { Ok(()) }
     }
 
     /// Whether this server is the only voter of a lineage that it has founded by itself.

@@ -6,7 +6,7 @@
 //! So each greeting names the last entry that its sender knows to be committed. Every leader must have that entry
 //! (§5.4.3), so a server neither campaigns nor votes for a log that is less up-to-date (§5.4.1). In a cluster whose
 //! disks forget nothing, that only rules out candidates who would have lost anyway. After a start, a server first waits
-//! for the greetings of the other voters, but no longer than an election timeout.
+//! for the greetings of the other voters and of the servers on its list, but no longer than an election timeout.
 //!
 //! The entry is only kept in memory, and isn't passed on. If its last copy is gone for good, an operator can give it up
 //! by restarting the remaining servers.
@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use crate::node::Node;
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
-use crate::types::notice::Notice;
+use crate::types::notice::{Notice, StepDownReason};
 use crate::types::{LogIndex, NodeId, Term};
 
 impl<S: Storage> Node<S> {
@@ -30,11 +30,12 @@ impl<S: Storage> Node<S> {
         self.log.term(&self.storage, index).map(|term| (term, index)).unwrap_or_default()
     }
 
-    /// Records the last committed entry of a peer with this server's lineage. Ends a campaign that it rules out.
+    /// Records the last committed entry of a peer with this server's lineage. Ends a campaign or a leadership that it
+    /// rules out.
     pub(in crate::node) fn on_committed_elsewhere(&mut self, peer: NodeId, entry: (Term, LogIndex)) {
         self.peers.record_committed(peer, entry);
-        if matches!(self.role, Role::PreCandidate { .. } | Role::Candidate { .. }) && self.lacks_committed_entry() {
-            self.become_follower(self.current_term, None);
+        if !matches!(self.role, Role::Follower { .. }) && self.lacks_committed_entry() {
+            self.step_down(self.current_term, StepDownReason::LacksCommittedEntry { peer });
         }
     }
 
@@ -60,7 +61,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Whether this server has just started, and still waits for the greeting of another voter.
+    /// Whether this server has just started, and still waits for the greeting of another voter or listed server.
     pub(in crate::node) fn awaits_greetings(&self) -> bool {
         if self.now >= self.peers.start_wait_end() || self.leader().is_some() {
             return false;
@@ -70,11 +71,10 @@ impl<S: Storage> Node<S> {
         voters.any(|id| *id != self.config.id && !self.peers.has_greeted(*id)) || !self.ungreeted_in_list().is_empty()
     }
 
-    /// Returns the listed servers whose greetings an empty server still waits for, once a cluster has contacted it. It
-    /// may be an old copy of a voter, and has no configuration that would name the others.
+    /// Returns the listed servers whose greetings this server still waits for. The configuration of an old copy may lack
+    /// the voters that were added since, and a copy from before its server joined has none.
     pub(crate) fn ungreeted_in_list(&self) -> Vec<NodeId> {
-        let is_waiting = self.is_empty() && self.has_joined && self.lineage.is_known();
-        if !is_waiting || self.now >= self.peers.start_wait_end() {
+        if !self.lineage.is_known() || self.now >= self.peers.start_wait_end() {
             return Vec::new();
         }
         self.config

@@ -105,7 +105,6 @@ impl<S: Storage> Node<S> {
         let is_new = |id| !current.is_voter(id);
         let id = self.config.id;
         if current.voters() == [id] && target.voters().iter().any(|voter| is_new(*voter)) && self.would_found_alone() {
-            mark!(GrowthOfSoleFounderRefused);
             return Err(Refusal::FoundsAlone { id });
         }
         // New voters may still be silent: they then begin as learners.

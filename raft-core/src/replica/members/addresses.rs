@@ -113,7 +113,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.transport.flush();
         if self.may_have_other_peers() {
             self.set_peers(self.peers());
-            self.members.addresses.computed_from = Some(self.peer_sources()).filter(|_| !self.node.may_have_founders());
+            self.members.addresses.computed_from =
+                Some(self.peer_sources()).filter(|_| !self.node.may_greet_non_members());
         }
     }
 
@@ -131,7 +132,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn may_have_other_peers(&self) -> bool {
-        self.members.addresses.computed_from != Some(self.peer_sources()) || self.node.may_have_founders()
+        self.members.addresses.computed_from != Some(self.peer_sources()) || self.node.may_greet_non_members()
     }
 
     fn peer_sources(&self) -> PeerSources {

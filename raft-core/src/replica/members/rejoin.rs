@@ -122,12 +122,13 @@ impl Rejoin {
 
 // The side of the server with the new disk.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Returns the membership to which this server is returning with a new disk. Store it when it changes, and pass it
-    /// to the next start as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart delays the rejoin.
+    /// Returns the membership to which this server is returning with a new disk, or the one that has halted it with
+    /// [`Fault::OtherCluster`](crate::error::Fault::OtherCluster). Store it when it changes, and pass it to the next start
+    /// as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart delays the rejoin, or undoes the halt.
     #[must_use]
     pub const fn former_membership(&self) -> Option<FormerMembership> {
         match self.members.rejoin.phase {
-            Phase::Asking => None,
+            Phase::Asking => self.node.other_cluster(),
             Phase::Resuming { former } | Phase::Accepted { former, .. } => Some(former),
         }
     }
@@ -135,7 +136,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server has a new disk, and does not have its role again yet.
     #[must_use]
     pub const fn is_rejoining(&self) -> bool {
-        self.former_membership().is_some() || (self.node.has_lost_disk() && !self.node.config().was_deleted)
+        !matches!(self.members.rejoin.phase, Phase::Asking)
+            || (self.node.has_lost_disk() && !self.node.config().was_deleted)
     }
 
     /// Whether this server was a voter, and its rejoin has not ended.

@@ -96,6 +96,7 @@ fn m10_a_joining_disk_does_not_vote_even_if_no_incarnation_is_recorded_for_it() 
     cluster.down.insert(1);
     cluster.run(10 * ELECTION_TIMEOUT);
     assert_eq!((cluster.leaders(), cluster.term(2)), (vec![], 1));
+    assert_eq!(notices(&cluster, 2, |notice| *notice == Notice::DiskUnrecorded { id: NodeId(3) }).len(), 1);
 }
 
 #[test]

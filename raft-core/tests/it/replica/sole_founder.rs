@@ -1,10 +1,12 @@
 //! A cluster can't grow while its only voter would found a second one after losing its disk (fault M12).
 
 use raft_core::config::MembershipChange;
-use raft_core::error::Refusal;
+use raft_core::error::{Fault, Refusal};
 use raft_core::replica::{ClusterRequest, Outcome};
-use raft_core::{Config, NodeId};
+use raft_core::status::Notice;
+use raft_core::{Config, MemStorage, NodeId};
 
+use crate::support::cluster::ELECTION_TIMEOUT;
 use crate::support::founders::disk;
 use crate::support::servers::{Servers, add, address};
 use crate::support::sum::Sum;
@@ -76,6 +78,53 @@ fn m12_a_sole_founder_grows_after_a_restart_with_join_or_a_longer_list() {
         assert_eq!(servers.call(1, add(2)), Outcome::Done);
         assert_eq!(servers.members(1), "1,2");
     }
+}
+
+fn join_without_list(config: &mut Config) {
+    list_only_itself(config);
+    config.is_initial_member = false;
+}
+
+/// Server 1 has grown to three voters, which have counted to 2. Returns a copy of its disk from when it was alone.
+fn grown() -> (Servers, MemStorage) {
+    let mut servers = alone();
+    assert_eq!(servers.increment(1, 1), 1);
+    let copy = servers.stop(1);
+    servers.start(1, Some(copy.clone()), join_without_list);
+    servers.start(3, Some(disk(0, 3)), list_only_itself);
+    for id in [2, 3] {
+        assert_eq!(servers.call(1, add(id)), Outcome::Done);
+    }
+    assert_eq!(servers.increment(1, 1), 2);
+    servers.converge();
+    (servers, copy)
+}
+
+#[test]
+fn d10_a_copy_from_before_the_cluster_grew_asks_the_servers_on_its_list() {
+    let (mut servers, copy) = grown();
+    servers.start(1, Some(copy), |_| ());
+    servers.run(10 * ELECTION_TIMEOUT);
+    assert_eq!(servers.increment(1, 1), 3);
+    assert_eq!(servers.members(1), "1,2,3");
+}
+
+#[test]
+fn d10_a_copy_from_before_the_cluster_grew_halts_when_the_leader_addresses_it() {
+    let (mut servers, copy) = grown();
+    servers.start(1, Some(copy), join_without_list);
+    servers.run_until(|servers| servers[1].is_halted());
+    assert!(matches!(servers[1].status().fault, Some(Fault::CommittedEntryLost { .. })));
+}
+
+#[test]
+fn m12_a_voter_that_lists_only_itself_again_gets_a_warning() {
+    let (mut servers, _) = grown();
+    assert_eq!(servers.count(1, &Notice::WouldFoundAlone), 0);
+    let storage = servers.stop(1);
+    servers.start(1, Some(storage), list_only_itself);
+    servers.run(ELECTION_TIMEOUT);
+    assert_eq!(servers.count(1, &Notice::WouldFoundAlone), 1);
 }
 
 /// `Servers` checks each message for an older server.

@@ -5,7 +5,7 @@ use raft_core::error::{Refusal, RejoinDelay};
 use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::{MemberRole, Notice, Readiness};
-use raft_core::storage::Incarnation;
+use raft_core::storage::{FormerMembership, Incarnation};
 use raft_core::{NodeId, Storage as _};
 
 use crate::support::cluster::ELECTION_TIMEOUT;
@@ -130,6 +130,18 @@ fn m10_a_new_leader_changes_no_seat_before_it_commits_an_entry_of_its_term() {
     assert_eq!(servers.count(3, &Notice::RejoinDelayed(RejoinDelay::Refused(Refusal::NoCommitInTerm))), 1);
     servers.is_lost = |_| false;
     run_until_rejoined(&mut servers);
+}
+
+#[test]
+fn m10_a_reset_of_an_earlier_disk_does_not_fill_the_vacancy() {
+    let mut servers = vacated();
+    let lineage = servers[1].status().lineage;
+    let former = FormerMembership { lineage, was_voter: true, disk: Incarnation(777), was_reset: true };
+    servers.start(3, None, |config| config.rejoin = Some(former));
+    servers.cut = None;
+    servers.run(LONG_WAIT);
+    assert!(is_vacant(&servers, 1));
+    assert_eq!(servers.count(3, &Notice::RejoinDelayed(RejoinDelay::OtherDisk)), 1);
 }
 
 #[test]

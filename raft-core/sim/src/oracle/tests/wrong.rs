@@ -172,8 +172,9 @@ fn i7_i8_a_majority_of_the_disks_is_lost() {
     let (mut group, leader, follower) = settled();
     group.crash(other_follower(leader, follower), 0);
     let rule = broken_rule(|| {
-        group.wipe(leader, raft_core::storage::Incarnation(90));
-        group.wipe(follower, raft_core::storage::Incarnation(91));
+        // Disks without incarnations start as in the paper, so they elect a leader.
+        group.wipe(leader, raft_core::storage::Incarnation::UNKNOWN);
+        group.wipe(follower, raft_core::storage::Incarnation::UNKNOWN);
         group.network.clear();
         group.settle();
     });

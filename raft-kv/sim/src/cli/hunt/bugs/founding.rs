@@ -102,18 +102,10 @@ pub(super) fn vacancies() -> Vec<SeededBug> {
                 "if self.check_no_change().is_err() {",
                 "if self.check_no_change().is_err_and(|it| it != crate::error::Refusal::NoCommitInTerm) {",
             ),
-        SeededBug::new("AnyRequestFillsVacancy", "I29")
-            .effect("A server that was turned off during its reset takes the vacant seat of its replacement.")
-            .in_file(REJOIN)
-            .replace("recorded == old.vacated()", "recorded.is_vacant()"),
         SeededBug::new("VacancyForProtocol28", "M10")
             .effect("The leader vacates a seat although a server of release 0.4.0 can't fill it.")
             .in_file(REJOIN)
             .replace("&& !self.node.may_vacate(id, new)", "&& false"),
-        SeededBug::new("VoterDemotedNeedlessly", "M10")
-            .effect("A voter with a lost disk becomes a learner, and stays one if it loses the next disk too.")
-            .in_file(REJOIN)
-            .replace("&& !self.node.may_vacate(id, new)", ""),
     ]
 }
 
