@@ -6,6 +6,7 @@
 //! that concern a single server. A server *has data* if its disk has had a write that was acknowledged to a client.
 
 use raft_core::error::StorageError;
+use raft_core::status::RoleName;
 use raft_core::{LogIndex, NodeId, Storage};
 
 use super::past::{ClusterPast, check};
@@ -21,8 +22,9 @@ pub(super) struct DiskHistory {
     lineage: Option<u32>,
     /// The newest acknowledged write that this disk has had.
     acknowledged: Option<(LogIndex, EntryMark)>,
-    /// The sender of the current input, if it belongs to another lineage, and the last entry before that input.
-    foreign_input: Option<(NodeId, LogIndex)>,
+    /// The sender of the current input, if it belongs to another lineage, the last entry before that input, and
+    /// whether it's a greeting.
+    foreign_input: Option<(NodeId, LogIndex, bool)>,
 }
 
 impl Oracle {
@@ -60,7 +62,7 @@ impl Oracle {
     }
 
     /// Records the origin of a message, for the checks after the input. Call this before the server handles it.
-    pub(crate) fn delivered(&mut self, from: NodeId, to: NodeId) {
+    pub(crate) fn delivered(&mut self, from: NodeId, to: NodeId, is_greeting: bool) {
         let Some(sender) = self.servers.get(&from) else { return };
         let lineage = self.lineage_of(sender);
         let own = self.servers.get(&to).and_then(|receiver| self.lineage_of(receiver));
@@ -68,7 +70,7 @@ impl Oracle {
         let is_foreign = lineage.zip(own).is_some_and(|(lineage, own)| lineage != own);
         // A server without data loses nothing if it joins another lineage.
         if is_foreign && receiver.disk_history.acknowledged.is_some() {
-            receiver.disk_history.foreign_input = Some((from, receiver.tap.borrow().live.log.last()));
+            receiver.disk_history.foreign_input = Some((from, receiver.tap.borrow().live.log.last(), is_greeting));
         }
     }
 
@@ -107,9 +109,14 @@ impl ObservedServer {
         let id = tap.server;
         let log = &tap.live.log;
         let foreign_input = disk_history.foreign_input.take();
-        if let Some((from, last)) = foreign_input {
+        if let Some((from, last, is_greeting)) = foreign_input {
             // After any input, a server may apply entries that it already knew to be committed.
-            let is_unchanged = NodeView { applied: now.applied, ..*before } == *now && log.last() == last;
+            let mut expected = NodeView { applied: now.applied, ..*before };
+            // A greeting may be the last one that the server's own campaign has waited for after its start.
+            if is_greeting && matches!(now.role, RoleName::PreCandidate | RoleName::Candidate) {
+                expected = NodeView { commit: before.commit, ..*now };
+            }
+            let is_unchanged = expected == *now && log.last() == last;
             check(is_unchanged, "lineages are not mixed", || {
                 format!(
                     "a message from server {from} of another lineage changes server {id} from {before:?} to {now:?}"

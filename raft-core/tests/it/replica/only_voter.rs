@@ -75,7 +75,11 @@ fn learners_do_not_delay_the_only_voter() {
     servers.call(1, ClusterRequest::AddLearner { id: NodeId(4), address: address(4) });
     servers.converge();
     assert_eq!(role_after_restart(&mut servers, 4), RoleName::Follower);
-    assert_eq!(role_after_restart(&mut servers, 1), RoleName::Leader);
+    // It would wait for the stopped servers if it still listed them, because it may be an old copy (fault D10).
+    let storage = servers.stop(1);
+    servers.start(1, Some(storage), |config| config.addresses.retain(|id, _| *id == NodeId(1)));
+    servers.settle();
+    assert_eq!(servers[1].node().role(), RoleName::Leader);
 }
 
 /// A leader that removes itself keeps serving lease reads until the removal is committed.

@@ -1,7 +1,7 @@
 //! A cluster can't grow while its only voter would found a second one after losing its disk (fault M12).
 
 use raft_core::config::MembershipChange;
-use raft_core::error::{Fault, Refusal};
+use raft_core::error::Refusal;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Config, MemStorage, NodeId};
@@ -110,11 +110,11 @@ fn d10_a_copy_from_before_the_cluster_grew_asks_the_servers_on_its_list() {
 }
 
 #[test]
-fn d10_a_copy_from_before_the_cluster_grew_halts_when_the_leader_addresses_it() {
+fn d10_a_copy_from_before_the_cluster_grew_follows_the_leader_that_addresses_it() {
     let (mut servers, copy) = grown();
     servers.start(1, Some(copy), join_without_list);
-    servers.run_until(|servers| servers[1].is_halted());
-    assert!(matches!(servers[1].status().fault, Some(Fault::CommittedEntryLost { .. })));
+    servers.run(10 * ELECTION_TIMEOUT);
+    assert_eq!(servers.increment(1, 1), 3);
 }
 
 #[test]

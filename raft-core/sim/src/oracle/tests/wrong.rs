@@ -371,7 +371,7 @@ fn i18_a_message_of_another_lineage_changes_a_server() {
     let (mut group, leader, follower) = settled();
     group.oracle.excluded(NodeId(follower));
     group.oracle.recovered(NodeId(leader), group.servers[&leader].node().storage()).unwrap();
-    group.oracle.delivered(NodeId(leader), NodeId(follower));
+    group.oracle.delivered(NodeId(leader), NodeId(follower), false);
     assert_eq!(broken_rule(|| group.input(follower, TestReplica::campaign)), "lineages are not mixed");
 }
 

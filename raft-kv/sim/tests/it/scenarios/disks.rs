@@ -9,13 +9,12 @@ use raft_kv_sim::{SimDisk, Time, kv_simulation, open_block_log};
 
 use super::{ObservedRun, halted, run, run_in, run_whatever_happens, server, started, world};
 
-fn halts_and_comes_back(observed: &ObservedRun, why: &str) {
-    let id = NodeId(3);
+fn halts_and_comes_back(observed: &ObservedRun, id: NodeId, why: &str) {
     let halts = |what: &TraceEvent| matches!(what, TraceEvent::Halted { server, why: reason } if *server == id && reason.contains(why));
     let halts = observed.when(halts);
     assert!(
         !halts.is_empty(),
-        "server 3 does not stop with \"{why}\": {:?}",
+        "server {id} does not stop with \"{why}\": {:?}",
         observed.report.trace.iter().filter(|entry| halted(id)(&entry.event)).collect::<Vec<_>>()
     );
     let restart =
@@ -71,7 +70,7 @@ fn d3_a_failed_sync_is_never_retried() {
         // After the crash, data that was only in the page cache is gone.
         plan = plan.with(Time::secs(5), InjectedFault::Crash { target: server(3), down: Time::millis(50) });
         plan.seed = seed;
-        halts_and_comes_back(&run(plan), "injected failure");
+        halts_and_comes_back(&run(plan), NodeId(3), "injected failure");
     }
 }
 
@@ -139,8 +138,11 @@ fn d6_a_cluster_with_full_disks_waits_for_free_space() {
 fn d6_a_write_without_free_space_stops_the_server_until_there_is_space() {
     let mut plan = world(3);
     plan.shape.limits.segment_bytes = 100;
-    let observed = run(plan.with(Time::secs(3), InjectedFault::FullDisk { target: server(3), lasts: Time::secs(2) }));
-    halts_and_comes_back(&observed, "no space left");
+    // A follower would drop the commands. The leader resigns, and can't refuse the first entry of its successor.
+    let leader = run(plan.clone()).leader_at(Time::secs(3));
+    let observed =
+        run(plan.with(Time::secs(3), InjectedFault::FullDisk { target: server(leader.0), lasts: Time::secs(2) }));
+    halts_and_comes_back(&observed, leader, "no space left");
 }
 
 /// If the empty disk could vote, the lagging follower would become leader without the acknowledged entries.
