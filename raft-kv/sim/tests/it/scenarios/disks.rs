@@ -145,6 +145,25 @@ fn d6_a_write_without_free_space_stops_the_server_until_there_is_space() {
     halts_and_comes_back(&observed, leader, "no space left");
 }
 
+/// Servers 1 and 2 have writes that server 3 and the copy of server 2 lack. After the restore, server 1 is cut off, so
+/// only the wait for its greeting keeps server 2 from electing server 3.
+#[test]
+fn d10_a_restored_server_waits_for_the_others_before_it_votes() {
+    let partition = |sides: [&[u32]; 2], lasts| InjectedFault::Partition { sides: sides.map(Vec::from).into(), lasts };
+    let mut restores = 0;
+    for seed in 0..16 {
+        let mut plan = world(3);
+        plan.seed = seed;
+        plan.shape.duration = Time::secs(5);
+        let observed = run(plan
+            .with(Time::secs(1), InjectedFault::OldCopy { target: server(2), age: Time::secs(2) })
+            .with(Time::secs(1), partition([&[1, 2], &[3]], Time::secs(2)))
+            .with(Time::secs(3), partition([&[1], &[2, 3]], Time::secs(1))));
+        restores += observed.report.faults.get("restored copy").copied().unwrap_or(0);
+    }
+    assert!(restores >= 8, "only {restores} copies were restored");
+}
+
 /// If the empty disk could vote, the lagging follower would become leader without the acknowledged entries.
 #[test]
 fn d8_a_server_with_lost_files_counts_as_a_new_one() {

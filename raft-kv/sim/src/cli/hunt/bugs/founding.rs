@@ -123,7 +123,9 @@ pub(super) fn old_copies() -> Vec<SeededBug> {
         SeededBug::new("NoWaitForGreetings", "D10")
             .effect("A restored server votes before the others could tell it what is committed.")
             .in_file(ELECTION)
-            .replace("self.awaits_greetings() || self.is_known", "self.is_known"),
+            .replace("self.awaits_greetings() || self.is_known", "self.is_known")
+            // A candidate must ask within the first moments of the restored server, which few seeds have.
+            .noticed_by("scenarios::disks::d10_a_restored_server_waits_for_the_others_before_it_votes"),
         SeededBug::new("OtherCommittedHashIgnored", "D10")
             .effect("A follower carries on although the leader has committed another entry in place of one of its own.")
             .in_file("raft-core/src/node/paper/replication.rs")
