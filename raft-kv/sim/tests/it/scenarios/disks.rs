@@ -155,10 +155,11 @@ fn d10_a_restored_server_waits_for_the_others_before_it_votes() {
         let mut plan = world(3);
         plan.seed = seed;
         plan.shape.duration = Time::secs(5);
-        let observed = run(plan
+        let plan = plan
             .with(Time::secs(1), InjectedFault::OldCopy { target: server(2), age: Time::secs(2) })
             .with(Time::secs(1), partition([&[1, 2], &[3]], Time::secs(2)))
-            .with(Time::secs(3), partition([&[1], &[2, 3]], Time::secs(1))));
+            .with(Time::secs(3), partition([&[1], &[2, 3]], Time::secs(1)));
+        let observed = run_whatever_happens(&kv_simulation(), plan);
         restores += observed.report.faults.get("restored copy").copied().unwrap_or(0);
     }
     assert!(restores >= 8, "only {restores} copies were restored");
