@@ -80,7 +80,7 @@ pub struct Node<S> {
     leader_disk: (NodeId, Incarnation),
     /// Whether this server is empty, and its cluster expects another disk under its id (`incarnation.rs`).
     has_lost_disk: bool,
-    /// What a sole founder has learned about the cluster that it belonged to before (`lineage.rs`).
+    /// A halted sole founder's membership in its previous cluster (`lineage.rs`).
     other_cluster: Option<FormerMembership>,
 
     // Persistent state (Figure 2).

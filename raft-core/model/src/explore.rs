@@ -16,7 +16,7 @@
 //!
 //! `{1,2,3}` to `{1}` in two terms with a crash has too many states. The search stops early; it then has covered the
 //! two million states that can be reached within about 15 steps. A founding of three servers also stops early,
-//! because its greetings can arrive in so many orders.
+//! because the interleavings of its greetings exceed the limit on states.
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};

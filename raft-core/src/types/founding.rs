@@ -1,4 +1,4 @@
-//! What empty servers exchange to found a cluster, and the reasons why they can't (`node/extensions/founding.rs`).
+//! The reports, proposals and refusals with which empty servers found a cluster (`node/extensions/founding.rs`).
 
 use alloc::vec::Vec;
 

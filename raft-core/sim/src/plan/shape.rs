@@ -63,7 +63,7 @@ pub struct ClusterShape {
     /// Whether all servers wait to join, and the operator creates the cluster with `init`. There must be no `others`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub begins_with_init: bool,
-    /// What else is special about the first start.
+    /// The variant of the first start.
     #[serde(default, skip_serializing_if = "FirstStart::is_ordinary")]
     #[doc(hidden)]
     pub first_start: FirstStart,

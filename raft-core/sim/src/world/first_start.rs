@@ -24,7 +24,7 @@ use crate::report::Failure;
 use crate::time::Time;
 use crate::trace::TraceEvent;
 
-/// What the world has seen of the first start.
+/// The promises and disk losses of the first start.
 #[derive(Debug, Default)]
 pub(super) struct FoundingHistory {
     /// The durable promise of each disk, also of a lost one.

@@ -45,7 +45,7 @@ pub(super) struct RestoredServer {
     process: RestoredProcess,
 }
 
-/// What the current process of that server has received.
+/// The ticks and greetings that the restored server has received since its last start.
 #[derive(Debug, Default)]
 struct RestoredProcess {
     boot_id: u64,

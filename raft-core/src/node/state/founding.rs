@@ -1,4 +1,4 @@
-//! What an empty server remembers while it tries to found a cluster (`node/extensions/founding.rs`). Only its promise
+//! The state of an empty server that is founding a cluster (`node/extensions/founding.rs`). Only its promise
 //! is stored, so a restart clears the rest.
 
 use alloc::vec::Vec;

@@ -32,7 +32,7 @@ fn pending_writes(cluster: &Cluster) -> [usize; 3] {
     [1, 2, 3].map(|id| cluster.node(id).storage().pending())
 }
 
-/// What a server has reported as obstacles to the founding.
+/// Returns a server's notices about obstacles to the founding.
 fn obstacles(cluster: &Cluster, id: u32) -> Vec<Notice> {
     notices(cluster, id, |notice| matches!(notice, Notice::MemberAwaited { .. } | Notice::FoundingBlocked(_)))
 }
