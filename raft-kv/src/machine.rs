@@ -149,6 +149,13 @@ impl KvMachine {
         self.store.timers.lease_count()
     }
 
+    /// Returns the earliest deadline of a lease, in log time.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn next_lease_deadline(&self) -> Option<Duration> {
+        self.store.timers.next_lease_deadline()
+    }
+
     /// Counts and hashes all keys, which scans each of them.
     #[must_use]
     #[doc(hidden)]

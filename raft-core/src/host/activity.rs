@@ -64,6 +64,7 @@ impl Activity {
             }
             // An idle follower also asks for a read index regularly, to measure its lag.
             Body::ReadIndex(_) | Body::ReadIndexResponse(_) => {}
+            _ if message.compares_clocks() => {}
             _ => self.record(),
         }
     }

@@ -52,6 +52,7 @@ use crate::types::notice::Notice;
 use crate::types::{LineageId, NodeId, Term};
 
 mod addresses;
+mod clocks;
 mod leader;
 mod origin;
 mod own;
@@ -67,6 +68,7 @@ mod upgrade_check;
 mod versions;
 
 use addresses::Addresses;
+use clocks::VoterClocks;
 use origin::{Next, OpenRequest, Owner};
 use own::records_own_disk;
 use preferred::Preference;
@@ -92,6 +94,7 @@ pub(super) struct Members {
     last_token: Token,
     addresses: Addresses,
     versions: VersionReports,
+    clocks: VoterClocks,
     /// Leader only: the last comparison of the states before an activation.
     upgrade_check: Option<UpgradeCheck>,
     /// The batch of this server that an older release must decode before it enters the log.
@@ -122,6 +125,7 @@ impl Members {
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             addresses: Addresses::new(node),
             versions: VersionReports::default(),
+            clocks: VoterClocks::default(),
             upgrade_check: None,
             trial: None,
             panics: PanicReports::default(),
@@ -201,6 +205,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.resume_deferred_change();
         self.tick_addresses();
         self.tick_versions();
+        self.tick_clocks();
         self.tick_removal();
         self.tick_rejoin();
         self.tick_preference();
@@ -228,6 +233,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The node would adopt this term, and a term never decreases.
         if message.term.0.saturating_sub(node.current_term().0) > TERM_JUMP_MAX {
             self.notice(Notice::MessageDropped { from, reason: PeerFault::TermTooHigh });
+            return None;
+        }
+        if message.compares_clocks() {
+            self.on_clock_message(&message);
             return None;
         }
         if let Body::Cluster(_) = message.body {
@@ -293,8 +302,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // The order of the arms matters: each guard protects all arms below it.
         match &body.content {
-            // The address is recorded above, and `finish_receive` responds to a trial.
-            Content::Address | Content::Trial(..) => {}
+            // The address is recorded above, `finish_receive` responds to a trial, and `admit` takes out the clocks.
+            Content::Address | Content::Trial(..) | Content::AskClock(_) | Content::Clock(..) => {}
             // Every cluster message carries the sender's versions, so one without further content is the response.
             Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
             Content::Tried(..)
@@ -427,12 +436,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Sends a cluster message at once. Like a greeting, it has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
+        self.send(self.cluster_message(to, contact, content));
+    }
+
+    fn cluster_message(&self, to: NodeId, contact: Option<Contact>, content: Content) -> Message {
         // An empty server names no lineage, so that it can ask to be added to any. But it replaces a disk only in the
         // lineage whose leader has addressed that disk.
         let is_open = self.node.may_change_lineage() && !matches!(content, Content::ReplaceDisk(_));
         let lineage = if is_open { LineageId::UNKNOWN } else { self.node.lineage() };
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
-        self.send(Message { lineage, ..self.node.message(to, Term(0), body) });
+        Message { lineage, ..self.node.message(to, Term(0), body) }
     }
 
     /// Returns `true` in one tick per heartbeat interval, in any role.

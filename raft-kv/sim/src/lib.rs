@@ -37,6 +37,7 @@
 
 mod coordination;
 mod disk;
+mod expiry;
 mod flood;
 mod jobs;
 mod kv_workload;

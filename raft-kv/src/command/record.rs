@@ -44,7 +44,7 @@ pub enum Lifetime {
     Permanent,
     /// When this lease expires or is revoked.
     Lease(LeaseId),
-    /// At this date since 1970, by the [wall clock of the leader](LogTime::unix). So time without a leader counts.
+    /// At this date since 1970, by the [servers' wall clocks](LogTime::unix). So time without a leader counts.
     Until(Duration),
 }
 
@@ -149,7 +149,7 @@ pub struct StoreStatus {
     pub revisions_lost_early: u64,
     /// The [log time](LogTime::now) of the last entry.
     pub now: Duration,
-    /// The leader's wall clock at that entry, since 1970.
+    /// The [date](LogTime::unix) of that entry, since 1970.
     pub unix: Duration,
     /// The earliest [date](Lifetime::Until) of a key.
     pub next_expiry: Option<Duration>,

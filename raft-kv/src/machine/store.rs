@@ -8,7 +8,7 @@
 //! [`commit`](Store::commit), which gives all its changes the next *revision*. If it fails,
 //! [`roll_back`](Store::roll_back) first uses the history to undo them.
 //!
-//! The store has no clock. [`advance`](Store::advance) receives the time from the log: the leader's wall clock, and
+//! The store has no clock. [`advance`](Store::advance) receives the time from the log: the date, and
 //! *log time*, which is the time for which the cluster has had a leader.
 
 use std::sync::Arc;

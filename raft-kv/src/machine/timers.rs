@@ -1,6 +1,6 @@
 //! The leases, and the keys that expire. `store.rs` keeps these indexes up to date, and deletes the keys that are due.
 //!
-//! A key can end in two ways. It expires at a date of the leader's wall clock, as in Redis. Or it is attached to a
+//! A key can end in two ways. It expires at a date by the servers' wall clocks, as in Redis. Or it is attached to a
 //! *lease*: a timer that a client renews, and that deletes its keys when it expires. Leases follow *log time*, the time
 //! for which the cluster has had a leader, because a lock must not depend on a wall clock (fault K4).
 //!
@@ -116,12 +116,15 @@ impl Timers {
         self.key_dates.first().map(|(date, _)| *date)
     }
 
+    pub(super) fn next_lease_deadline(&self) -> Option<Duration> {
+        self.lease_deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
     /// Returns the log time at which the next lease or key expires. For a key, it assumes that the wall clock continues
     /// evenly from `time`.
     pub(super) fn next_deadline(&self, time: LogTime) -> Option<Duration> {
-        let lease = self.lease_deadlines.first().map(|(deadline, _)| *deadline);
         let key = self.next_date().map(|date| time.now.saturating_add(date.saturating_sub(time.unix)));
-        lease.into_iter().chain(key).min()
+        self.next_lease_deadline().into_iter().chain(key).min()
     }
 
     /// Returns the lease with the earliest deadline, if that has passed.

@@ -1,7 +1,7 @@
 //! Compares the wall clock of another server with this one's, by the responses to pings (fault K4).
 //!
-//! Keys expire by the clock of the leader, so a server whose clock is ahead deletes them early once it leads. Two
-//! servers cannot tell which of them is right, so both report the difference.
+//! Keys expire by the median of the voters' clocks, which only hides a wrong clock as long as the others are right. So
+//! an operator must correct it. Two servers cannot tell which of them is right, so both report the difference.
 
 use std::time::{Duration, Instant};
 
@@ -38,7 +38,7 @@ impl PeerClock {
         let amount = humantime::format_duration(Duration::from_secs(self.offset.abs().round() as u64));
         let direction = if self.offset > 0.0 { "ahead of" } else { "behind" };
         Some(format!(
-            "the clock of server {peer} is {amount} {direction} this server's: correct it, because keys expire by the leader's clock"
+            "the clock of server {peer} is {amount} {direction} this server's: correct the wrong one, because keys expire by the servers' clocks"
         ))
     }
 }

@@ -62,6 +62,17 @@ async fn a_burst_of_large_writes_is_slow_but_succeeds() {
     assert!(start.elapsed() > DEFAULT_TIMEOUT, "the burst takes only {:?}", start.elapsed());
 }
 
+#[tokio::test(start_paused = true)]
+async fn p8_a_bulk_load_enters_the_log_only_as_fast_as_it_commits() {
+    let (cluster, leader, _) = three().await;
+    cluster.partition([leader.id()]);
+    let padding = Bytes::from(vec![7; 1 << 20]);
+    let _writes: Vec<_> = (0..30).map(|number| leader.write(Command::PushPadded(number, padding.clone()))).collect();
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let in_log = leader.inbox().inspect(|server| server.status().uncommitted_bytes).await.unwrap() >> 20;
+    assert!((3..=16).contains(&in_log), "{in_log} MiB");
+}
+
 /// The batch takes longer than the default timeout, and the last write waits behind it.
 #[tokio::test]
 async fn a_slow_batch_counts_as_progress() {

@@ -29,7 +29,7 @@ fn plan() -> RunPlan {
     shape.network.loss = 300;
     shape.network.duplication = 200;
     shape.network.capacity = Some(10);
-    shape.disk = DiskProfile { sync_min: Time::millis(5), sync_mean: Time::millis(20) };
+    shape.disk = DiskProfile { sync_min: Time::millis(5), sync_mean: Time::millis(20), capacity: None };
     RunPlan { seed: 1, shape, faults: faults.collect() }
 }
 

@@ -49,7 +49,7 @@ impl RunPlan {
                 is_stream: false,
                 has_control_lane: false,
             },
-            disk: DiskProfile { sync_min: Time::micros(100), sync_mean: Time::micros(500) },
+            disk: DiskProfile { sync_min: Time::micros(100), sync_mean: Time::micros(500), capacity: None },
             machine_task: Time::ZERO,
             snapshot_task: Time::ZERO,
             limits: ServerLimits::default(),
@@ -60,6 +60,7 @@ impl RunPlan {
             hosting: None,
             has_moves: false,
             begins_with_init: false,
+            only_wrong_clock: None,
             first_start: FirstStart::Ordinary,
         };
         Self { seed, shape, faults: Vec::new() }
@@ -93,6 +94,7 @@ impl Default for ServerLimits {
             cache_bytes: config.cache_bytes,
             max_chunk_bytes: config.max_chunk_bytes,
             tail_entries: config.tail_entries,
+            max_command_bytes: None,
             max_batch_bytes: limits.max_batch_bytes,
             snapshot_every_bytes: limits.snapshot_every_bytes,
             state_digest_every: limits.state_digest_every,
@@ -121,6 +123,7 @@ impl ServerLimits {
     pub(crate) fn replica_limits(&self) -> Limits {
         let Self { max_batch_bytes, max_state_bytes, snapshot_every_bytes, state_digest_every, .. } = *self;
         let mut limits = Limits::default();
+        limits.max_command_bytes = self.max_command_bytes.unwrap_or(limits.max_command_bytes);
         limits.max_batch_bytes = max_batch_bytes;
         limits.max_state_bytes = max_state_bytes;
         limits.snapshot_every_bytes = snapshot_every_bytes;

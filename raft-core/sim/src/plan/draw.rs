@@ -222,6 +222,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         disk: DiskProfile {
             sync_min: Time::micros(pick(rng, &[20, 100, 100, 1_000])),
             sync_mean: pick(rng, &[Time::micros(50), Time::micros(500), Time::micros(500), Time::millis(5), slowest]),
+            capacity: None,
         },
         machine_task: Time::ZERO,
         snapshot_task: Time::ZERO,
@@ -233,6 +234,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         hosting: None,
         has_moves: false,
         begins_with_init: false,
+        only_wrong_clock: None,
         first_start: FirstStart::Ordinary,
     }
 }
@@ -268,6 +270,7 @@ fn limits(rng: &mut Rng) -> ServerLimits {
         max_chunk_bytes: pick(rng, &[150, 500, 256 << 10]),
         tail_entries: pick(rng, &[0, 3, 50, 4096]),
         max_state_bytes: None,
+        max_command_bytes: None,
         max_batch_bytes: pick(rng, &[100, 1_000, 1 << 20]),
         snapshot_every_bytes: chance(rng, 600).then(|| pick(rng, &[2_000, 10_000, 50_000])),
         state_digest_every: pick(rng, &[Some(1), Some(4), Some(16), Some(64), None]),

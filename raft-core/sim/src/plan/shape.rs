@@ -63,6 +63,10 @@ pub struct ClusterShape {
     /// Whether all servers wait to join, and the operator creates the cluster with `init`. There must be no `others`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub begins_with_init: bool,
+    /// The only server whose wall clock is wrong. `None` means that all are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub only_wrong_clock: Option<u32>,
     /// The variant of the first start.
     #[serde(default, skip_serializing_if = "FirstStart::is_ordinary")]
     #[doc(hidden)]
@@ -160,6 +164,9 @@ pub struct DiskProfile {
     pub sync_min: Time,
     /// The average time above the minimum.
     pub sync_mean: Time,
+    /// The bytes that a disk stores per millisecond, or the writes if its storage counts those. `None` means no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<u64>,
 }
 
 /// The configuration of the servers.
@@ -183,6 +190,9 @@ pub struct ServerLimits {
     pub max_chunk_bytes: usize,
     /// [`raft_core::Config::tail_entries`].
     pub tail_entries: u64,
+    /// [`raft_core::replica::Limits::max_command_bytes`], if it isn't the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_command_bytes: Option<usize>,
     /// [`raft_core::replica::Limits::max_batch_bytes`].
     pub max_batch_bytes: usize,
     /// [`raft_core::replica::Limits::max_state_bytes`]. The run checks it, and its clients must accept refusals.

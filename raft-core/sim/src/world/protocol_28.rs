@@ -1,7 +1,7 @@
 //! A cluster that release 0.4.0 has begun, and in which some servers still speak its protocol.
 //!
 //! The disks begin as that release could leave them: with a no-op, and a configuration that lacks the disk of the last
-//! voter. The old servers run today's code, but the world removes the mark from the greetings that they send and receive.
+//! voter. The old servers run today's code, but the world removes the mark from the messages that they send and receive.
 //! They and their peers then treat each other as servers of protocol 28.
 
 use raft_core::message::Body;
@@ -46,16 +46,16 @@ impl<S: Storage> World<'_, S> {
         self.plan.shape.first_start == FirstStart::PreviousRelease && self.plan.seed.rotate_right(id.0) & 1 == 1
     }
 
-    /// Removes the mark from a greeting from or to an old server, and checks that it gets none that it couldn't decode.
+    /// Removes the mark from a message from or to an old server, and checks that it gets none that it couldn't decode.
     pub(super) fn pass_protocol_28(&self, message: &mut Message) -> Result<(), Failure> {
         if !self.speaks_28(message.from) && !self.speaks_28(message.to) {
             return Ok(());
         }
-        if matches!(message.body, Body::Greeting28(_)) {
+        if matches!(message.body, Body::Greeting28(_)) || message.compares_clocks() {
             message.settings = 0;
         }
-        check(!matches!(message.body, Body::Greeting(_)), "protocol 28", || {
-            format!("server {} sends a greeting of protocol 29 to server {}", message.from, message.to)
+        check(!matches!(message.body, Body::Greeting(_)) && !message.compares_clocks(), "protocol 28", || {
+            format!("server {} sends a message of protocol 29 to server {}", message.from, message.to)
         })
     }
 

@@ -17,6 +17,7 @@ use crate::traits::storage::Storage;
 use crate::types::action::Action;
 use crate::types::error::Fault;
 use crate::types::founding::InitRefusal;
+use crate::types::message::cluster_request::Content;
 use crate::types::message::{Body, Greeting, Greeting28, Message};
 use crate::types::{Incarnation, NodeId, Term};
 
@@ -40,10 +41,30 @@ impl PeerProtocols {
     }
 }
 
+impl Message {
+    /// Whether this message is part of a comparison of wall clocks. A marked `AskVersions` opens one
+    /// (`replica/members/protocol_28.rs`).
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn compares_clocks(&self) -> bool {
+        let Body::Cluster(message) = &self.body else { return false };
+        match message.content {
+            Content::AskClock(_) | Content::Clock(..) => true,
+            Content::AskVersions => self.settings == SPEAKS_29,
+            _ => false,
+        }
+    }
+
+    /// Gives this message the mark of protocol 29. Only use it for a message whose settings the receiver ignores.
+    pub(crate) fn marked(self) -> Self {
+        Self { settings: SPEAKS_29, ..self }
+    }
+}
+
 impl<S: Storage> Node<S> {
     /// Returns the message that begins an exchange of greetings.
     pub(crate) fn opening_greeting(&self, to: NodeId) -> Message {
-        Message { settings: SPEAKS_29, ..self.greeting_28(to, false) }
+        self.greeting_28(to, false).marked()
     }
 
     /// Whether a peer is known to speak protocol 29.
@@ -100,8 +121,8 @@ impl<S: Storage> Node<S> {
     }
 }
 
-/// The mark of an opening greeting. It takes the place of the settings' digest, which a greeting doesn't need because
-/// it has the settings themselves.
+/// The mark of a message that opens an exchange. It takes the place of the settings' digest, which a greeting doesn't
+/// need because it has the settings themselves.
 const SPEAKS_29: u64 = 29;
 
 /// Peers with ever new ids must not fill the memory. A cluster has far fewer members.

@@ -54,6 +54,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.addresses.invalidate_peers();
         self.members.was_member |= records_own_disk(members, &self.node);
         self.keep_contacts_of_departing();
+        self.renew_clocks();
     }
 
     /// Reports a lost disk once, and asks the leader whether this server is still a member if that check is due.

@@ -1,4 +1,5 @@
-//! The parts of a rejoin and of a membership request that only a cluster with servers of release 0.4.0 needs.
+//! The parts of a rejoin, a membership request and a comparison of clocks that only a cluster with servers of release
+//! 0.4.0 needs.
 //!
 //! That release doesn't understand a vacant seat (`rejoin.rs`). Unless all members and the new disk speak protocol 29, a
 //! voter therefore gets its new disk as a learner:
@@ -23,8 +24,17 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
 use crate::types::error::Refusal;
-use crate::types::message::cluster_request::{ClusterRequest, Response, Verdict};
+use crate::types::message::cluster_request::{ClusterRequest, Content, Response, Verdict};
 use crate::types::quorum::Configuration;
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Begins a comparison of clocks (`clocks.rs`) with a server that may not be able to decode `AskClock`. Release 0.4.0
+    /// takes this message for an ordinary `AskVersions`. A later one sees the mark and sends its own `AskClock`, after
+    /// which this server can ask too.
+    pub(super) fn open_clock_exchange(&mut self, to: NodeId) {
+        self.send(self.cluster_message(to, None, Content::AskVersions).marked());
+    }
+}
 
 // The side of the server with the new disk.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {

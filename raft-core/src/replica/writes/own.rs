@@ -19,6 +19,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::congestion::WriteCounts;
 use super::cost::PendingCost;
 use super::send_window::SendWindow;
 use crate::node::IN_FLIGHT_MAX;
@@ -58,6 +59,10 @@ pub(crate) struct OwnWrites {
     trials_ended: usize,
     /// Size of the commands in `unsent` and `sent`.
     bytes: usize,
+    /// The size of all commands that were pushed.
+    accepted_bytes: u64,
+    /// The size of all entries that were admitted, including those of other origins.
+    committed_bytes: u64,
     /// The size of the newest batch. The next one reserves as much, because growing it step by step would copy it.
     last_batch_bytes: usize,
     pub(crate) window: SendWindow,
@@ -104,6 +109,8 @@ impl OwnWrites {
             trials_begun: 0,
             trials_ended: 0,
             bytes: 0,
+            accepted_bytes: 0,
+            committed_bytes: 0,
             last_batch_bytes: 0,
             window: SendWindow::starting_at(1),
             pending_cost: PendingCost::new(limits),
@@ -113,6 +120,10 @@ impl OwnWrites {
     /// The size of the commands in the unsent and the sent batches.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(crate) const fn counts(&self) -> WriteCounts {
+        WriteCounts { accepted: self.accepted_bytes, pending: self.bytes, committed: self.committed_bytes }
     }
 
     pub(crate) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
@@ -148,7 +159,9 @@ impl OwnWrites {
             batch.push_with(condition, command);
             requests.push(Some(request));
             self.last_batch_bytes = batch.len();
-            self.bytes = self.bytes.saturating_add(batch.len().saturating_sub(before));
+            let pushed_bytes = batch.len() - before;
+            self.bytes += pushed_bytes;
+            self.accepted_bytes += pushed_bytes as u64;
         }
     }
 
@@ -258,6 +271,7 @@ impl OwnWrites {
     /// Records a committed entry in `state`. Returns its batch if that applies. For a batch of this server, it also
     /// returns the requests that wait for its commands.
     pub(crate) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests) {
+        self.committed_bytes += entry.payload.bytes().len() as u64;
         let admitted = state.admit_batch(entry);
         let is_own_and_applies = |header: &BatchHeader| admitted.is_some() && header.origin == self.id;
         let Some(header) = BatchHeader::of_entry(entry).filter(is_own_and_applies) else {

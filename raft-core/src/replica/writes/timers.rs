@@ -9,8 +9,9 @@
 //! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries
 //! before its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
 //!
-//! A state machine may derive a deadline from a date, which can pass while log time stands still. So there is also an
-//! entry after an election, and after the wall clock has jumped ahead (fault K4).
+//! A stamp also has the date, by the median of the voters' wall clocks (`members/clocks.rs`). A state machine may derive
+//! a deadline from a date, which can pass while log time stands still. So there is also an entry after an election, and
+//! after the date has jumped ahead (fault K4).
 //!
 //! A timer may stay due after its entry. The state machine may be spreading its work over several entries, so the
 //! leader appends one per tick. If they show no progress, it warns and continues with exponential backoff.
@@ -33,8 +34,6 @@ pub(crate) struct LeaderClock {
     pub(crate) elected_at: Option<Duration>,
     /// The monotonic time that has passed since `elected_at`.
     since_election: Duration,
-    /// The wall clock, since 1970.
-    unix: Duration,
     /// The last entry that this leader has stamped.
     pub(crate) last_entry: LogIndex,
     /// The date of the election, by the wall clock at that entry. It changes only if that clock is adjusted.
@@ -54,17 +53,17 @@ struct OverdueTimer {
 }
 
 impl LeaderClock {
-    /// Records that the entry at `index` has the current time.
-    pub(crate) const fn record_entry(&mut self, index: LogIndex) {
+    /// Records that the entry at `index` has the current time, and the date `unix`.
+    pub(crate) const fn record_entry(&mut self, index: LogIndex, unix: Duration) {
         self.last_entry = index;
-        self.election_date = self.unix.saturating_sub(self.since_election);
+        self.election_date = unix.saturating_sub(self.since_election);
         self.has_ticked = false;
     }
 
     /// Whether the wall clock was set ahead since the last entry. The log then has a date that is too early.
-    fn has_jumped_ahead(&self) -> bool {
+    fn has_jumped_ahead(&self, unix: Duration) -> bool {
         // Both clocks normally advance together, so their difference stays the same.
-        let election_date = self.unix.saturating_sub(self.since_election);
+        let election_date = unix.saturating_sub(self.since_election);
         election_date.saturating_sub(self.election_date) > INTERVAL_MIN
     }
 }
@@ -75,26 +74,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// these calls, log time stands still, a server that has been [ready](crate::status::Readiness) does not notice
     /// that it falls behind, and a read or a forwarded command may wait for the round trip of earlier ones.
     ///
-    /// `monotonic` may begin anywhere, but must not go back or jump. `unix` is the wall clock, since 1970.
+    /// `monotonic` may begin anywhere, but must not go back or jump. `unix` is the wall clock, since 1970. The servers
+    /// compare it, and the [dates in the log](crate::machine::LogTime::unix) follow the median of the voters.
     pub fn set_time(&mut self, monotonic: Duration, unix: Duration) {
         self.time = monotonic;
         if self.node.role() == RoleName::Leader {
             let elected_at = *self.clock.elected_at.get_or_insert(monotonic);
             self.clock.since_election = monotonic.saturating_sub(elected_at);
         }
-        self.clock.unix = unix;
-    }
-
-    /// Resets the clock after a change of the leader. Only the wall clock stays valid.
-    pub(crate) fn restart_clock(&mut self) {
-        self.clock = LeaderClock { unix: self.clock.unix, ..LeaderClock::default() };
+        self.set_wall_clock(unix);
     }
 
     /// The stamp for the batches that this leader appends now.
     pub(crate) fn stamp(&self) -> Stamp {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let since_election = nanos(self.clock.since_election);
-        let unix = nanos(self.clock.unix);
+        let unix = nanos(self.unix_time());
         Stamp { since_election, unix, version: self.version_for_stamp(), ..Stamp::default() }
     }
 
@@ -108,7 +103,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let needs_entry = self.timer_lag().is_some()
             || self.has_time_of_earlier_term()
             || self.lacks_initial_version()
-            || (has_timer && self.clock.has_jumped_ahead());
+            || (has_timer && self.clock.has_jumped_ahead(self.unix_time()));
         // These reasons come from the applied state. An entry that is not applied yet may already remove them.
         needs_entry && self.has_applied_as_leader(self.clock.last_entry)
     }

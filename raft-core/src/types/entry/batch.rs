@@ -52,7 +52,7 @@ pub(crate) struct BatchHeader {
 pub(crate) struct Stamp {
     /// Nanoseconds on the leader's monotonic clock since its election.
     pub(crate) since_election: u64,
-    /// Nanoseconds since 1970 on its wall clock.
+    /// Nanoseconds since 1970, by the median of the voters' wall clocks.
     pub(crate) unix: u64,
     /// Becomes the active version if this is the first batch of the cluster, or if the batch `activates` it.
     pub(crate) version: u32,

@@ -11,6 +11,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -130,6 +131,18 @@ pub(crate) enum Content {
     ReplaceDisk(OldDisk),
     /// The response to the `ReplaceDisk` that this disk has sent.
     ReplaceDiskResponse(Incarnation, Result<RecordedMember, RejoinDelay>),
+    /// Asks for the receiver's wall clock (`replica/members/clocks.rs`).
+    AskClock(ClockQuestion),
+    /// The response to `AskClock`, with the time since 1970.
+    Clock(ClockQuestion, Duration),
+}
+
+/// Says when a server has asked for another one's wall clock. The response repeats it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClockQuestion {
+    pub(crate) boot_id: u64,
+    /// The monotonic time of the process with that boot id.
+    pub(crate) asked_at: Duration,
 }
 
 /// The disk that a server wants to replace, and the source of its name.
@@ -298,6 +311,8 @@ impl fmt::Display for ClusterMessage {
             Content::ReplaceDisk(old) => write!(f, "replace disk: {old:?}"),
             Content::ReplaceDiskResponse(_, result) => write!(f, "response to replace disk: {result:?}"),
             Content::Address => f.write_str("address"),
+            Content::AskClock(_) => f.write_str("clock?"),
+            Content::Clock(_, unix) => write!(f, "clock: {unix:?}"),
             Content::Request(Attempt { token, change, version }) => {
                 let phase = if version.is_some() { "" } else { "check " };
                 write!(f, "request {}: {phase}{change}", token.sequence)

@@ -1,10 +1,11 @@
 //! The work and the growth that the log holds unapplied (fault P8).
 
 use raft_core::error::Refusal;
+use raft_core::machine::CommandNeeds;
 use raft_core::replica::{ClusterRequest, Outcome};
-use raft_core::{Config, NodeId, Replica};
+use raft_core::{Config, Message, NodeId, Replica};
 
-use crate::support::servers::Servers;
+use crate::support::servers::{Servers, TICK};
 use crate::support::sum::COSTLY;
 
 /// Submits a command 100 times, and cancels it each time after it was sent.
@@ -104,4 +105,32 @@ fn p8_large_commands_are_refused_while_any_snapshot_holds_too_much_memory() {
     let large = servers.submit(2, COSTLY);
     servers.run(3);
     assert_eq!(servers.reply(large), "3");
+}
+
+#[test]
+fn p8_a_bulk_load_waits_outside_the_log_and_an_urgent_write_overtakes_it() {
+    let bulk = CommandNeeds::of_version(1);
+    let mut urgent = bulk;
+    urgent.is_urgent = true;
+    // Returns how many commands of 50 bytes the leader takes at once. Their commit then takes this number of ticks.
+    let burst = |servers: &mut Servers, ticks: u32| {
+        let mut commands = 0;
+        while !servers[1].should_hold_back(&bulk) {
+            servers.submit(1, &[0; 50]);
+            commands += 1;
+        }
+        assert!(!servers[1].should_hold_back(&urgent));
+        let appends = servers.withhold(Message::carries_data);
+        servers.now += ticks * TICK;
+        servers.in_flight.extend(appends);
+        servers.settle();
+        commands
+    };
+    let mut servers = Servers::plain_with(3, |config, limits| {
+        config.max_inflight_bytes = 540;
+        limits.max_queued_bytes = 10_000;
+    });
+    // Fast commits keep the whole window. Slow ones lower it to the largest command, and it then doubles again.
+    let admitted = [1, 1, 2000, 1, 1, 1, 1, 1].map(|ticks| burst(&mut servers, ticks));
+    assert_eq!(admitted, [20, 20, 20, 2, 4, 8, 16, 20]);
 }

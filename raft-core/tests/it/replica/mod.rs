@@ -1,5 +1,6 @@
 //! Tests of whole servers: `Replica` and `Recovery`.
 
+mod clocks;
 mod cluster_requests;
 mod compaction;
 mod comparisons;

@@ -377,6 +377,10 @@ impl<M: StateMachine> Servers<M> {
             Body::Greeting28(greeting) if is_from_older && !greeting.is_response && !greeting.is_empty => return None,
             Body::Greeting28(_) if is_from_older || is_to_older => message.settings = 0,
             Body::Greeting(_) => assert!(!is_to_older, "release 0.4.0 can't decode {message:?}"),
+            Body::Cluster(_) if message.compares_clocks() && (is_from_older || is_to_older) => {
+                message.settings = 0;
+                assert!(!message.compares_clocks(), "release 0.4.0 can't decode {message:?}");
+            }
             Body::Cluster(body) if is_to_older => {
                 assert!(!format!("{body:?}").contains("FoundsAlone"), "release 0.4.0 can't decode {message:?}");
             }

@@ -4,7 +4,7 @@
 //! A call that reads begins with one linearizable read. It then reads pages from the local state, which is at least as
 //! new, and lets other clients run between them.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_kv::store::{
@@ -61,8 +61,7 @@ impl Handler {
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() });
         };
 
-        let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let remaining = status.remaining(lease.deadline, unix).min(lease.ttl);
+        let remaining = status.remaining(lease.deadline, self.store.inbox.unix_time()).min(lease.ttl);
         let ttl = signed(remaining.as_secs());
         Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: signed(lease.ttl.as_secs()), keys })
     }

@@ -332,7 +332,7 @@ impl RedisConnection {
         }
         // Apart from a login, only `INFO` needs the store.
         if spec.name != "info" {
-            return self.server_commands.execute(spec, words, &mut self.replies);
+            return self.server_commands.execute(spec, words, self.store.inbox.unix_time(), &mut self.replies);
         }
         let info = self.store.info(self.server.open.count()).await;
         match info.inspect_err(|error| self.store.log_denial("info", &[], error)) {

@@ -4,10 +4,11 @@
 //! cover only what these clients need. Nothing here waits for the store: the connection checks a password, or collects
 //! the data for `INFO`, before it calls this file.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use raft_core::status::{Readiness, RoleName, Status};
 
-use super::command::expiry::wall_clock;
 use super::command::{RedisCommand, check_database};
 use super::command_table::{self, COMMANDS, CommandSpec};
 use super::glob::Glob;
@@ -62,8 +63,8 @@ impl ServerCommands {
     }
 
     /// Executes any of these commands except `INFO`, and appends its reply. The connection has checked the password of
-    /// `AUTH` or `HELLO` before.
-    pub(super) fn execute(&mut self, spec: &CommandSpec, words: &[Bytes], out: &mut ReplyBuffer) {
+    /// `AUTH` or `HELLO` before. `now` is the time since 1970 by which keys expire.
+    pub(super) fn execute(&mut self, spec: &CommandSpec, words: &[Bytes], now: Duration, out: &mut ReplyBuffer) {
         let arguments = words.get(1..).unwrap_or_default();
         match (spec.name, arguments) {
             ("ping", []) => out.simple("PONG"),
@@ -75,7 +76,6 @@ impl ServerCommands {
             ("hello", _) => self.hello(arguments, out).unwrap_or_else(|error| out.error(error)),
             ("select", [database]) => confirm(check_database(database), out),
             ("time", _) => {
-                let now = wall_clock();
                 out.array(2);
                 [now.as_secs(), now.subsec_micros().into()].iter().for_each(|it| out.bulk(it.to_string().as_bytes()));
             }
@@ -285,7 +285,7 @@ mod tests {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let spec = command_table::find(&first_lowercase(&words)).unwrap();
         let mut out = ReplyBuffer::default();
-        commands.execute(spec, &words, &mut out);
+        commands.execute(spec, &words, Duration::from_secs(1_800_000_000), &mut out);
         (String::from_utf8(out.unwritten().to_vec()).unwrap(), spec.is_quit())
     }
 

@@ -3,6 +3,8 @@
 //! A plain write needs nothing special, and uses `LocalStore::write`. A read does: it must not return a key whose
 //! expiry has passed, although the store deletes such a key only with the next log entry.
 
+use std::time::Duration;
+
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::internals::Right;
@@ -10,7 +12,6 @@ use raft_kv::store::{InlineList, KeyRange, KvQuery, Lifetime, Operation, Outcome
 use raft_kv::users::{Access, UserError};
 use raft_net_tcp::{Error, Rejection, ServerError};
 
-use super::command::expiry::wall_clock;
 use super::command::{OneOrMore, keys};
 use super::server_commands::{NO_AUTH, ServerInfo};
 use super::transaction;
@@ -43,18 +44,23 @@ impl LocalStore {
     ///
     /// A key expires with the first entry after its date, which may be a tick away. If the wall clock shows that a key
     /// is overdue, an empty write makes the leader check that at once. So the clock of this server never decides that a
-    /// key has expired.
+    /// key has expired. A status among the replies has the current date, instead of that of the last entry.
     pub(super) async fn read_unexpired(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
         let read = |store: &KvMachine| {
             let replies = store.read(&queries);
-            let has_overdue_key = store.status().next_expiry.is_some_and(is_overdue);
-            (replies, has_overdue_key && may_read_overdue_key(store, &queries))
+            let has_overdue_key = store.status().next_expiry.is_some_and(|date| date <= self.inbox.unix_time());
+            (replies, has_overdue_key && may_read_overdue_key(store, &queries, self.inbox.unix_time()))
         };
         let (mut replies, may_be_overdue) = self.read_permitted(&queries, Consistency::Linearizable, read).await?;
         if may_be_overdue {
             Box::pin(self.write(InlineList::default())).await?;
             // This server has applied the empty write, so a local read sees its effect.
             replies = self.read_permitted(&queries, Consistency::Local, |store| store.read(&queries)).await?;
+        }
+        for reply in &mut replies[..] {
+            if let QueryReply::Status(status) = reply {
+                status.unix = status.unix.max(self.inbox.unix_time());
+            }
         }
         match &replies[..] {
             [] => Err(unexpected_reply()),
@@ -64,9 +70,9 @@ impl LocalStore {
     }
 }
 
-/// Whether the queries may read a key that is past its expiry by this server's clock. A wrong `true` only costs an
+/// Whether the queries may read a key that is past its expiry at the time `unix`. A wrong `true` only costs an
 /// empty write.
-fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery]) -> bool {
+fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery], unix: Duration) -> bool {
     loop {
         let keys;
         (keys, queries) = match queries {
@@ -81,15 +87,11 @@ fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery]) -> bool {
         };
         if let Some(QueryReply::Range(page)) = store.read(&[keys::names_in(keys, 1)]).pop()
             && let Some(Lifetime::Until(date)) = page.records.first().map(|record| record.meta.lifetime)
-            && is_overdue(date)
+            && date <= unix
         {
             return true;
         }
     }
-}
-
-fn is_overdue(date: std::time::Duration) -> bool {
-    date <= wall_clock()
 }
 
 /// Returns the Redis error for a failed request. Its first word is a code that clients act on (`docs/REDIS.md`):

@@ -8,6 +8,8 @@
 //! has ended (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks
 //! come before every other event. This can't cover a hypervisor that stops all of a paused guest's clocks.
 
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::executor::Executor;
@@ -71,6 +73,13 @@ impl LeaseClock {
         self.ticks = self.ticks.max(ticks);
         missed.min(self.ticks_max)
     }
+}
+
+/// Stores how far the `median` of the voters' clocks is ahead of this server's `own`, for
+/// [`Inbox::unix_time`](crate::Inbox::unix_time).
+pub(super) fn publish_correction(correction_us: &AtomicI64, own: Duration, median: Duration) {
+    let size = i64::try_from(median.abs_diff(own).as_micros()).unwrap_or(i64::MAX);
+    correction_us.store(if median < own { -size } else { size }, Relaxed);
 }
 
 /// Returns the uptime of the machine, or what replaces it on virtual time.

@@ -96,6 +96,7 @@ pub(super) fn limits() -> ServerLimits {
         cache_bytes: 500,
         max_chunk_bytes: 5,
         tail_entries: 8,
+        max_command_bytes: None,
         max_batch_bytes: 64,
         snapshot_every_bytes: Some(3_000),
         state_digest_every: Some(16),

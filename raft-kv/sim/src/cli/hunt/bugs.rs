@@ -761,6 +761,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader measures log time on its wall clock: when that jumps, timers fire early.")
             .in_file("raft-core/src/replica/writes/timers.rs")
             .replace("get_or_insert(monotonic);", "get_or_insert(unix);\n            let monotonic = unix.max(monotonic.min(unix));"),
+        SeededBug::new("DateFromOwnClock", "K4")
+            .effect("A leader stamps its entries with its own wall clock: if that is wrong, keys expire early.")
+            .in_file("raft-core/src/replica/members/clocks.rs")
+            .replace("if count < 3 {", "if count < usize::MAX {"),
+        SeededBug::new("SlowCommitsIgnored", "P8")
+            .effect("A server admits a bulk load however slowly it commits: renewals wait until their leases expire.")
+            .in_file("raft-core/src/replica/writes/congestion.rs")
+            .replace("!needs.is_urgent &&", "!needs.is_urgent && needs.version == 0 &&"),
         SeededBug::new("ElectionCountsAsTime", "I21")
             .effect("Log time includes a part of the time without a leader: a failover shortens each lease.")
             .in_file("raft-core/src/replica/writes/timers.rs")

@@ -101,3 +101,10 @@ fn p8_clients_that_hang_up_reach_the_quota_and_do_not_pass_it() {
     let observed = run_application("flood", (1..=3).fold(plan, |plan, id| plan.with(Time::secs(1), hang(id))));
     assert!(!observed.notices(NodeId(1), "GrowthRefused").is_empty());
 }
+
+#[test]
+fn k4_p8_no_key_and_no_lease_ends_early_with_a_wrong_clock_under_a_bulk_load() {
+    let plan = raft_kv_sim::draw_plan(18);
+    assert_eq!(plan.shape.application.as_deref(), Some("expiry"));
+    assert_eq!(raft_kv_sim::run_plan(plan, false).failure, None);
+}

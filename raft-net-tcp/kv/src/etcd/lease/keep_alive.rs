@@ -7,7 +7,7 @@
 //! While the stream waits for a slow client, it does not poll its renewals. A read of the store that is not polled
 //! blocks the reads of other clients. So the future of a renewal must not read the store itself.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use futures_util::future::Either;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
@@ -70,7 +70,7 @@ impl Handler {
             let store = self.store.clone();
             // The box keeps this state out of the tasks of busy clients, whose renewals aren't held.
             Either::Left(Box::pin(async move {
-                hold(&store, lease_id(id), submit_at).await;
+                hold(&store, submit_at).await;
                 store.write_for(client, (&operation).into()).await
             }))
         } else {
@@ -110,29 +110,19 @@ impl Handler {
     }
 }
 
-/// Waits until `submit_at`, unless the lease is running out of time.
-async fn hold(store: &LocalStore, id: LeaseId, submit_at: Instant) {
-    let times = store.read(Consistency::Local, |machine| remaining_and_ttl(machine, id));
-    if let Ok(Ok(Some((remaining, ttl)))) = timeout_at(submit_at.into(), times).await
-        && may_hold(remaining, ttl)
-    {
+/// Waits until `submit_at`, unless any lease is running out of time.
+async fn hold(store: &LocalStore, submit_at: Instant) {
+    let allows_hold = store.read(Consistency::Local, |machine| may_hold(machine, store.inbox.unix_time()));
+    if let Ok(Ok(true)) = timeout_at(submit_at.into(), allows_hold).await {
         sleep_until(submit_at.into()).await;
     }
 }
 
-/// Whether a lease has enough time left for a hold. The schedule can't recognize a client that renews one lease after
-/// another through several connections while other clients renew too. Its holds add up, so they stop in time for the
-/// client to renew the rest of its leases in the second half of their TTL.
-fn may_hold(remaining: Duration, ttl: Duration) -> bool {
-    remaining >= HELD_REMAINING_MIN.max(ttl / 2)
-}
-
-/// Returns the estimated time until a lease expires and its TTL, or `None` if this server doesn't have the lease.
-fn remaining_and_ttl(machine: &KvMachine, id: LeaseId) -> Option<(Duration, Duration)> {
-    let QueryReply::Lease(page) = machine.read(&[KvQuery::Lease { id, keys_from: None }]).pop()? else { return None };
-    let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let lease = page.lease?;
-    Some((machine.status().remaining(lease.deadline, unix), lease.ttl))
+/// Whether all leases have enough time left for a hold at the time `unix`. The schedule can't recognize a client that
+/// renews one lease after another through several connections while other clients renew too. Its holds add up, and they
+/// may delay any lease, not just the one in hand.
+fn may_hold(machine: &KvMachine, unix: Duration) -> bool {
+    machine.next_lease_deadline().is_none_or(|deadline| machine.status().remaining(deadline, unix) >= REMAINING_MIN)
 }
 
 /// Ends once this server has applied nothing for a third of the lease's TTL. A client renews after the first third, so
@@ -177,22 +167,33 @@ const RENEWALS_MAX: usize = 256;
 /// An estimate of the memory of a renewal in progress, which counts towards the budget.
 const RENEWAL_BYTES: usize = 1 << 10;
 
-/// A renewal is only held if its lease has at least this much time left. The margin covers a slow write and an inexact
-/// estimate, yet a lease with the shortest TTL still qualifies when it's renewed after a third of that time.
-const HELD_REMAINING_MIN: Duration = Duration::from_secs(1);
+/// Renewals are only held while every lease has at least this much time left, in which a client can renew thousands of
+/// other leases first. Leases of 10 seconds still share their syncs, because clients renew them after a third of that.
+const REMAINING_MIN: Duration = Duration::from_secs(5);
 
 /// The time between two checks in `stalled`. It is small against a third of the shortest TTL.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
+    use raft_core::machine::{LogTime, Position};
+    use raft_core::{LogIndex, StateMachine as _, Term};
+    use raft_kv::internals::KvCommand;
+
     use super::*;
 
     #[test]
-    fn a_renewal_is_not_held_in_the_second_half_or_the_last_second_of_its_lease() {
-        for (remaining_ms, ttl, is_held) in [(5100, 10, true), (4900, 10, false), (1300, 2, true), (900, 1, false)] {
-            let held = may_hold(Duration::from_millis(remaining_ms), Duration::from_secs(ttl));
-            assert_eq!(held, is_held, "{remaining_ms} ms of {ttl} s");
+    fn nothing_is_held_while_any_lease_has_less_than_five_seconds_left() {
+        let granted_at = Duration::from_secs(1000);
+        let mut machine = KvMachine::default();
+        machine.advance(LogIndex(1), LogTime { unix: granted_at, ..LogTime::default() });
+        for (number, seconds) in [(0, 120), (1, 10)] {
+            let grant = Operation::GrantLease { id: None, ttl: Duration::from_secs(seconds) };
+            let position = Position { index: LogIndex(1), term: Term(1), number, digest: None };
+            machine.apply(&position, &KvCommand::Direct { operation: grant.into() }.encode());
         }
+        let is_held =
+            [0, 3400, 5000, 5001].map(|millis| may_hold(&machine, granted_at + Duration::from_millis(millis)));
+        assert_eq!(is_held, [true, true, true, false]);
     }
 }

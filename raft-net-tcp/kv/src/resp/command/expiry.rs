@@ -1,8 +1,8 @@
 //! Translates the Redis commands that read or change the expiry of a key, such as `EXPIRE` and `TTL`, and converts
 //! their times.
 //!
-//! The leader's wall clock decides when a key expires. So a relative time goes to the store as it is. The clock of this
-//! server only serves to reject a time that would overflow, and to estimate the remaining time for `TTL`.
+//! The dates in the log decide when a key expires. So a relative time goes to the store as it is. The clock of this
+//! server only serves to reject a time that would overflow.
 
 use std::time::{Duration, SystemTime};
 
@@ -66,7 +66,7 @@ pub(in crate::resp) fn persist(call: &Call<'_>) -> Translation {
 }
 
 /// `TTL key`, and its variants for the other formats. The record of the key has the date, and the status has the
-/// leader's time.
+/// current time.
 pub(in crate::resp) fn ttl(call: &Call<'_>, format: TimeFormat) -> Translation {
     read(ReadReplyForm::Expiry(format), [names_in(KeyRange::key(&canonical(call.word(1))), 1), KvQuery::Status])
 }
@@ -90,7 +90,7 @@ impl TimeFormat {
     /// Parses a time in this format. The number must be at least `min`. As in Redis, the resulting date must fit in an
     /// `i64` of milliseconds.
     pub(super) fn parse(self, call: &Call<'_>, word: &[u8], min: i64) -> Result<Expiry, ErrorText> {
-        let base_ms = if self.is_date() { 0 } else { millis(wall_clock()) };
+        let base_ms = if self.is_date() { 0 } else { millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()) };
         let number = integer(word)?;
         let time = match number.checked_mul(self.unit_ms()) {
             Some(time_ms) if number >= min && time_ms.checked_add(base_ms).is_some() => time_ms,
@@ -106,8 +106,7 @@ impl TimeFormat {
     /// of its own.
     pub(super) fn show(self, lifetime: Lifetime, status: &StoreStatus) -> i64 {
         let Lifetime::Until(date) = lifetime else { return -1 };
-        // `status.unix` is the leader's clock at the last entry. It is the better estimate if our own clock is behind.
-        let time = millis(if self.is_date() { date } else { date.saturating_sub(wall_clock().max(status.unix)) });
+        let time = millis(if self.is_date() { date } else { date.saturating_sub(status.unix) });
         time.saturating_add(self.unit_ms() / 2) / self.unit_ms()
     }
 
@@ -118,11 +117,6 @@ impl TimeFormat {
     const fn unit_ms(self) -> i64 {
         if matches!(self, Self::Seconds | Self::UnixSeconds) { 1000 } else { 1 }
     }
-}
-
-/// Returns the time since 1970, by the clock of this server.
-pub(in crate::resp) fn wall_clock() -> Duration {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 fn millis(time: Duration) -> i64 {

@@ -1,0 +1,267 @@
+//! Compares the wall clocks of the voters, so that one wrong clock has no effect on the dates in the log (fault K4).
+//!
+//! A leader stamps its entries with the median of the voters' clocks, or with its own if it knows fewer than three. Its
+//! first entry may already expire keys, and must not wait. So every member keeps track of all voters' clocks, and
+//! remembers that of a voter which has stopped.
+//!
+//! A response only says that the voter has read its clock at some moment of the round trip, so each clock is known as a
+//! *range*. Within that range, it counts as equal to this server's clock. If all clocks are synchronized, a leader thus
+//! uses exactly its own, however slow the network is. The ranges are relative to the monotonic clock, so they stay
+//! valid when this server's wall clock jumps.
+//!
+//! A message may arrive long after the last [`set_time`](Replica::set_time). So messages are only recorded here, and the
+//! next poll, which has the current time, responds to them.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::replica::Replica;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::NodeId;
+use crate::types::message::cluster_request::{ClockQuestion, Content};
+use crate::types::message::{Body, Message};
+
+/// The wall clocks of the other voters.
+#[derive(Debug, Default)]
+pub(super) struct VoterClocks {
+    voters: BTreeMap<NodeId, VoterClock>,
+    /// The messages for the next poll.
+    received: Vec<(NodeId, Received)>,
+    /// Whether the next poll checks which voters to ask.
+    is_check_due: bool,
+    /// This server's wall clock, since 1970. `None` if its caller doesn't set the time.
+    own_unix: Option<Duration>,
+    /// The offset of this server's clock when all voters were last asked.
+    own_offset: Offset,
+    /// The median is this server's offset, limited to this range. `None` while fewer than three clocks are known.
+    median: Option<OffsetRange>,
+}
+
+/// The wall clock of one voter.
+#[derive(Debug, Default)]
+struct VoterClock {
+    offset: Option<OffsetRange>,
+    /// The tick from which the voter is asked again.
+    ask_at: u64,
+    /// The number of attempts since its last response.
+    attempts: u32,
+    /// Whether the voter is to get a question as soon as it has shown that it understands one (`protocol_28.rs`).
+    is_question_due: bool,
+}
+
+/// A message about clocks that waits for the next poll.
+#[derive(Debug)]
+enum Received {
+    /// The sender wants to compare clocks (`protocol_28.rs`).
+    Opening,
+    Question(ClockQuestion),
+    /// The sender's wall clock, since 1970.
+    Response(ClockQuestion, Duration),
+}
+
+/// A wall clock minus this server's monotonic clock, in nanoseconds.
+type Offset = i128;
+
+/// The lowest and the highest value that an offset may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct OffsetRange {
+    low: Offset,
+    high: Offset,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// The time since 1970 by the median of the voters' wall clocks, as of the last [`set_time`](Self::set_time). It's
+    /// this server's own clock while it knows fewer than three.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn unix_time(&self) -> Duration {
+        let clocks = &self.members.clocks;
+        let own = clocks.own_unix.unwrap_or_default();
+        let Some(median) = clocks.median else { return own };
+        let unix = nanos(self.time) + offset(own, self.time).clamp(median.low, median.high);
+        Duration::from_nanos(u64::try_from(unix.max(0)).unwrap_or(u64::MAX))
+    }
+
+    /// Records this server's wall clock. The monotonic time must already be set.
+    pub(in crate::replica) fn set_wall_clock(&mut self, unix: Duration) {
+        self.members.clocks.own_unix = Some(unix);
+        // The other clocks may have jumped too, for example because all servers run on a machine that was suspended.
+        let own_offset = offset(unix, self.time);
+        if own_offset.abs_diff(self.members.clocks.own_offset) > JUMP_MIN.as_nanos() {
+            self.members.clocks.own_offset = own_offset;
+            self.renew_clocks();
+        }
+    }
+
+    /// Makes the next poll ask all voters. A change of the leader or the members calls this, so that a new leader has
+    /// recent results.
+    pub(in crate::replica) fn renew_clocks(&mut self) {
+        let clocks = &mut self.members.clocks;
+        clocks.is_check_due = true;
+        for voter in clocks.voters.values_mut() {
+            voter.ask_at = 0;
+            voter.attempts = 0;
+        }
+    }
+
+    /// Once per election timeout, makes the next poll check which voters are due.
+    pub(super) fn tick_clocks(&mut self) {
+        self.members.clocks.is_check_due |= self.node.now().is_multiple_of(self.election_timeouts(1));
+    }
+
+    /// Keeps a message that [compares clocks](Message::compares_clocks) for the next poll.
+    pub(super) fn on_clock_message(&mut self, message: &Message) {
+        let Body::Cluster(body) = &message.body else { return };
+        // A process with the id of a member but another disk must not report in its name.
+        let is_other_disk = !self.node.incarnation_of(message.from).matches(message.from_incarnation);
+        let received = match body.content {
+            Content::AskClock(question) => Received::Question(question),
+            Content::Clock(..) if is_other_disk => return,
+            Content::Clock(question, unix) => Received::Response(question, unix),
+            _ => Received::Opening,
+        };
+        let is_for_this_server = message.to == self.node.id() && message.from != message.to;
+        let clocks = &mut self.members.clocks;
+        if is_for_this_server && clocks.own_unix.is_some() && clocks.received.len() < RECEIVED_MAX {
+            clocks.received.push((message.from, received));
+        }
+    }
+
+    /// Handles the received messages, and asks the voters that are due. The time must be current.
+    pub(in crate::replica) fn poll_clocks(&mut self) {
+        let clocks = &mut self.members.clocks;
+        let Some(own_unix) = clocks.own_unix else { return };
+        if clocks.is_check_due {
+            clocks.is_check_due = false;
+            self.follow_voters();
+            self.ask_due_voters();
+        }
+        while let Some((from, message)) = self.members.clocks.received.pop() {
+            match message {
+                Received::Opening => self.ask_for_clock(from),
+                Received::Question(question) => {
+                    self.send_cluster_message(from, None, Content::Clock(question, own_unix));
+                    if self.members.clocks.voters.get(&from).is_some_and(|voter| voter.is_question_due) {
+                        self.ask_for_clock(from);
+                    }
+                }
+                Received::Response(question, unix) => self.record_clock(from, question, unix),
+            }
+        }
+    }
+
+    /// Adds the new voters, and forgets the former ones.
+    fn follow_voters(&mut self) {
+        let id = self.node.id();
+        let members = self.node.configuration();
+        let voters = &mut self.members.clocks.voters;
+        // A server that isn't a member can't lead, and the members may have no connection to it.
+        let is_tracked = |voter: NodeId| voter != id && members.is_voter(voter) && members.is_member(id);
+        voters.retain(|voter, _| is_tracked(*voter));
+        for voter in members.voters().iter().chain(members.voters_outgoing()).filter(|voter| is_tracked(**voter)) {
+            voters.entry(*voter).or_default();
+        }
+        self.update_median();
+    }
+
+    /// Begins an exchange with each voter that is due. Retries use exponential backoff, because a voter that has
+    /// restarted begins one itself.
+    fn ask_due_voters(&mut self) {
+        let now = self.node.now();
+        let timeout = self.election_timeouts(1);
+        while let Some((id, voter)) = self.members.clocks.voters.iter_mut().find(|(_, voter)| voter.ask_at <= now) {
+            voter.ask_at = now + timeout * (1 << voter.attempts).min(INTERVAL_TIMEOUTS);
+            voter.attempts = (voter.attempts + 1).min(INTERVAL_TIMEOUTS.ilog2());
+            voter.is_question_due = true;
+            let id = *id;
+            self.open_clock_exchange(id);
+        }
+    }
+
+    fn ask_for_clock(&mut self, id: NodeId) {
+        if let Some(voter) = self.members.clocks.voters.get_mut(&id) {
+            voter.is_question_due = false;
+        }
+        let question = ClockQuestion { boot_id: self.members.last_token.boot_id, asked_at: self.time };
+        self.send_cluster_message(id, None, Content::AskClock(question));
+    }
+
+    /// Records that a voter's clock has shown `unix` at some moment since `question` was sent.
+    fn record_clock(&mut self, from: NodeId, question: ClockQuestion, unix: Duration) {
+        // An earlier process had another monotonic clock.
+        if question.boot_id != self.members.last_token.boot_id || question.asked_at > self.time {
+            return;
+        }
+        let ask_at = self.node.now() + self.election_timeouts(INTERVAL_TIMEOUTS);
+        let Some(voter) = self.members.clocks.voters.get_mut(&from) else { return };
+        let measured = OffsetRange { low: offset(unix, self.time), high: offset(unix, question.asked_at) };
+        // A slow response must not blur a precise result. One that contradicts it shows that the clock has changed.
+        let offset = voter.offset.and_then(|known| known.intersection(measured)).unwrap_or(measured);
+        *voter = VoterClock { offset: Some(offset), ask_at, ..VoterClock::default() };
+        self.update_median();
+    }
+
+    fn update_median(&mut self) {
+        let is_voter = self.node.configuration().is_voter(self.node.id());
+        let own = if is_voter { Some(OffsetRange { low: Offset::MIN, high: Offset::MAX }) } else { None };
+        let clocks = &mut self.members.clocks;
+        let ranges = clocks.voters.values().filter_map(|voter| voter.offset).chain(own);
+        // Limiting one value to each range and taking the median is the same as limiting it to the medians of the ends.
+        let low = median(ranges.clone().map(|range| range.low));
+        let high = median(ranges.map(|range| range.high));
+        clocks.median = low.zip(high).map(|(low, high)| OffsetRange { low, high });
+    }
+}
+
+impl OffsetRange {
+    fn intersection(self, other: Self) -> Option<Self> {
+        let low = self.low.max(other.low);
+        let high = self.high.min(other.high);
+        if low <= high { Some(Self { low, high }) } else { None }
+    }
+}
+
+/// Returns the middle value, or the lower of the two. Returns `None` for fewer than three, which can't outvote a wrong
+/// one.
+fn median(values: impl Iterator<Item = Offset> + Clone) -> Option<Offset> {
+    let count = values.clone().count();
+    if count < 3 {
+        return None;
+    }
+    // An idle group must not allocate, so the values aren't sorted.
+    values.clone().filter(|value| 2 * values.clone().filter(|other| other <= value).count() >= count).min()
+}
+
+fn offset(unix: Duration, monotonic: Duration) -> Offset {
+    nanos(unix) - nanos(monotonic)
+}
+
+/// A duration has fewer than 95 bits of nanoseconds, so neither this nor a sum of a few results overflows.
+const fn nanos(time: Duration) -> Offset {
+    time.as_nanos().cast_signed()
+}
+
+/// The election timeouts between two comparisons with one voter: about ten seconds by default. Clocks drift apart by
+/// less than a millisecond in that time, and the messages are few against the heartbeats.
+const INTERVAL_TIMEOUTS: u64 = 32;
+
+/// A wall clock has jumped if it has gained or lost this much against the monotonic clock. The two are read one after
+/// the other, so a smaller difference may just be a pause in between.
+const JUMP_MIN: Duration = Duration::from_secs(1);
+
+/// Bounds the memory of the messages between two polls. An exchange that loses one is repeated.
+const RECEIVED_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_median_needs_three_values() {
+        let lists: [&[Offset]; 5] = [&[5, 7], &[9, -4, 5], &[5, 5, 9], &[9, 1, 7, 3], &[9, 1, 7, 3, 8]];
+        assert_eq!(lists.map(|values| median(values.iter().copied())), [None, Some(5), Some(5), Some(3), Some(7)]);
+    }
+}

@@ -1,0 +1,305 @@
+//! Congestion control for writes: lowers the bytes that a server admits while its commits are slow (fault P8).
+//!
+//! `cost.rs` bounds the unapplied commands by their size and CPU time. A slow disk or a narrow link may need many
+//! seconds for that much, and a lease renewal that follows them would come too late. So each *origin*, the server that
+//! accepts commands, also has a *window*. While it's full, further commands wait outside the replica, where urgent ones
+//! can overtake them.
+//!
+//! The origin times one commit after another. The *base delay* is the lowest recent result: the time that the round
+//! trips and syncs take without a queue. A commit that takes much longer has waited in a queue, so the window shrinks to
+//! what the cluster commits in the *target delay*. Otherwise the window grows. A long link has a high base delay, and
+//! therefore keeps the many bytes that it needs in flight.
+//!
+//! The base delay mustn't simply be forgotten after a while. Under a steady load, it would rise to the target again and
+//! again. It only rises with a commit that a smaller window couldn't have made faster.
+
+use core::time::Duration;
+
+use crate::replica::Replica;
+use crate::traits::state_machine::{CommandNeeds, StateMachine};
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+
+/// The window of one origin, and the measurements that it's derived from.
+#[derive(Debug, Default)]
+pub(crate) struct CongestionWindow {
+    /// The size in bytes, before [`WindowBounds`] are applied. `None` before the first commit, which means no limit.
+    bytes: Option<usize>,
+    /// The size with which a burst begins, by the last commit in a quiet log. `None` means no limit.
+    initial_bytes: Option<usize>,
+    base_delay: Option<Duration>,
+    timed: Option<TimedCommit>,
+    /// [`WriteCounts::accepted`] at the last update.
+    accepted: u64,
+    /// The end of the last timed commit.
+    committed_at: Duration,
+}
+
+/// The bytes of commands that have passed through a server since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteCounts {
+    /// Those that this server has accepted from its clients.
+    pub(crate) accepted: u64,
+    /// The part of `accepted` that still waits for its commit.
+    pub(crate) pending: usize,
+    /// The committed entries of all origins.
+    pub(crate) committed: u64,
+}
+
+/// The range of a window, in bytes. `min` applies if it's the higher one.
+#[derive(Clone, Copy, Debug)]
+struct WindowBounds {
+    /// The size of the largest command.
+    min: usize,
+    max: usize,
+}
+
+/// The measurement in progress. It ends when all commands that were pending at its start are committed.
+#[derive(Clone, Copy, Debug)]
+struct TimedCommit {
+    started_at: Duration,
+    at_start: WriteCounts,
+    /// The highest number of pending bytes since the start.
+    peak: usize,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Whether a command with these needs should wait, because this server already has as many uncommitted commands as
+    /// the cluster can commit soon. Holding it back lets [urgent](CommandNeeds::is_urgent) commands overtake a bulk load.
+    /// [`submit`](Self::submit) accepts it either way.
+    ///
+    /// This is `false` for an urgent command, and while less than
+    /// [`max_command_bytes`](crate::replica::Limits::max_command_bytes) waits.
+    #[must_use]
+    pub fn should_hold_back(&self, needs: &CommandNeeds) -> bool {
+        !needs.is_urgent && self.own_writes.bytes() >= self.congestion.size(self.window_bounds())
+    }
+
+    /// Ends and begins the measurements. The time must be current.
+    pub(in crate::replica) fn update_congestion(&mut self) {
+        let counts = self.own_writes.counts();
+        if let Some(timed) = self.congestion.take_committed(counts) {
+            let members = self.node.configuration();
+            let origins = members.voters().len() + members.learners().len();
+            self.congestion.adjust(timed, self.time, counts.committed, self.window_bounds(), origins);
+        }
+        self.congestion.time_new_commands(counts, self.time);
+    }
+
+    fn window_bounds(&self) -> WindowBounds {
+        // A commit needs a follower, and only so much may be in flight to that. As much again can be ready behind it, and
+        // any more would only wait.
+        let has_followers = self.node.configuration().voters().len() > 1;
+        let in_flight = self.node.config().max_inflight_bytes;
+        let max = if has_followers { in_flight.saturating_mul(2) } else { self.limits.max_queued_bytes };
+        WindowBounds { min: self.limits.max_command_bytes.max(1), max }
+    }
+}
+
+impl CongestionWindow {
+    fn size(&self, bounds: WindowBounds) -> usize {
+        self.bytes.unwrap_or(usize::MAX).min(bounds.max).max(bounds.min)
+    }
+
+    /// Returns the measurement in progress if its commands are committed.
+    fn take_committed(&mut self, counts: WriteCounts) -> Option<TimedCommit> {
+        let timed = self.timed.as_mut()?;
+        timed.peak = timed.peak.max(counts.pending);
+        // Commands are committed in order, so only the later ones are left.
+        let is_committed = counts.pending as u64 <= counts.accepted - timed.at_start.accepted;
+        if is_committed { self.timed.take() } else { None }
+    }
+
+    /// Begins a measurement if commands have just arrived. Older ones have waited for an unknown time.
+    fn time_new_commands(&mut self, counts: WriteCounts, now: Duration) {
+        let has_new_commands = counts.accepted > self.accepted && counts.pending > 0;
+        self.accepted = counts.accepted;
+        if !has_new_commands || self.timed.is_some() {
+            return;
+        }
+        // The rate of an earlier load says nothing about this one.
+        if now.saturating_sub(self.committed_at) >= IDLE_TIME {
+            self.bytes = self.initial_bytes;
+        }
+        self.timed = Some(TimedCommit { started_at: now, at_start: counts, peak: counts.pending });
+    }
+
+    /// Derives the base delay and the window from a measurement that ends `now`. `committed` is the current
+    /// [`WriteCounts::committed`], and `origins` is the number of servers that accept commands.
+    fn adjust(&mut self, timed: TimedCommit, now: Duration, committed: u64, bounds: WindowBounds, origins: usize) {
+        self.committed_at = now;
+        let delay = now.saturating_sub(timed.started_at);
+        let size = self.size(bounds);
+        let committed = usize::try_from(committed - timed.at_start.committed).unwrap_or(usize::MAX);
+
+        // So few bytes show only the latency. A burst begins with enough to fill a fast link that has this round trip.
+        if committed.max(timed.peak) <= bounds.min / QUIET_DIVISOR {
+            self.base_delay = Some(delay);
+            self.initial_bytes = Some(scale(bounds.max, delay.min(LONG_DELAY), LONG_DELAY));
+            self.bytes = self.initial_bytes;
+            return;
+        }
+
+        let base = self.base_delay.map_or(delay, |base| base.min(delay));
+        let target = base + base.clamp(QUEUE_DELAY_MIN, QUEUE_DELAY_MAX);
+        // The first command of a burst has no queue to wait in, so its delay justifies no more than a doubling.
+        let sustainable = scale(timed.peak, target, delay.max(target / 2));
+        self.bytes = Some(if delay <= target { size.max(sustainable) } else { size.min(sustainable) });
+
+        // A window that isn't full admits a command of any size, so the smallest one holds less than two of the largest.
+        let are_windows_smallest = size == bounds.min && committed / 2 <= bounds.min.saturating_mul(origins);
+        self.base_delay = Some(if are_windows_smallest && delay > target { delay } else { base });
+    }
+}
+
+/// Returns `bytes * numerator / denominator`.
+fn scale(bytes: usize, numerator: Duration, denominator: Duration) -> usize {
+    let scaled = (bytes as u128).saturating_mul(numerator.as_nanos()) / denominator.as_nanos().max(1);
+    usize::try_from(scaled).unwrap_or(usize::MAX)
+}
+
+/// A commit may always wait this long in queues. That keeps a disk busy, and it's small against the shortest lease.
+const QUEUE_DELAY_MIN: Duration = Duration::from_millis(250);
+
+/// On a long link, a command may miss one round trip, so it may wait for as long as the base delay, up to this time.
+const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// From this base delay on, a burst begins with the largest window. With the default limits, the initial window of a
+/// shorter link is enough for 1 GB/s.
+const LONG_DELAY: Duration = Duration::from_millis(16);
+
+/// The log is quiet during a commit if it gets at most the size of the largest command divided by this: 48 KiB by default.
+const QUIET_DIVISOR: usize = 64;
+
+/// Commands that follow the last commit by this time begin a new burst.
+const IDLE_TIME: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use alloc::collections::VecDeque;
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    const MB: usize = 1_000_000;
+    const BOUNDS: WindowBounds = WindowBounds { min: 3 * MB, max: 16 * MB };
+
+    /// Origins that share a log. It stores one command after another, and commits each of them a latency later.
+    struct Cluster {
+        origins: Vec<(CongestionWindow, WriteCounts)>,
+        bytes_per_ms: usize,
+        latency_ms: usize,
+        now_ms: usize,
+        busy_until_ms: usize,
+        /// The time of the commit, the origin and the size of each pending command.
+        log: VecDeque<(usize, usize, usize)>,
+    }
+
+    impl Cluster {
+        fn new(origins: usize, megabytes_per_second: usize, latency_ms: usize) -> Self {
+            let origins = (0..origins).map(|_| Default::default()).collect();
+            let bytes_per_ms = megabytes_per_second * 1000;
+            Self { origins, bytes_per_ms, latency_ms, now_ms: 0, busy_until_ms: 0, log: VecDeque::new() }
+        }
+
+        /// Fills all windows with commands of 1 MB. Returns the committed megabytes and the longest delay.
+        fn load(&mut self, seconds: usize) -> (u64, usize) {
+            let committed = self.origins[0].1.committed;
+            let mut longest_ms = 0;
+            for _ in 0..seconds * 1000 {
+                for origin in 0..self.origins.len() {
+                    while self.origins[origin].1.pending < self.origins[origin].0.size(BOUNDS) {
+                        longest_ms = longest_ms.max(self.submit(origin, MB));
+                    }
+                }
+                self.wait(1);
+            }
+            ((self.origins[0].1.committed - committed) / MB as u64, longest_ms)
+        }
+
+        /// Returns the delay that the command will have.
+        fn submit(&mut self, origin: usize, bytes: usize) -> usize {
+            self.busy_until_ms = self.busy_until_ms.max(self.now_ms) + bytes / self.bytes_per_ms;
+            self.log.push_back((self.busy_until_ms + self.latency_ms, origin, bytes));
+            let (window, counts) = &mut self.origins[origin];
+            counts.accepted += bytes as u64;
+            counts.pending += bytes;
+            window.time_new_commands(*counts, Duration::from_millis(self.now_ms as u64));
+            self.busy_until_ms + self.latency_ms - self.now_ms
+        }
+
+        fn wait(&mut self, millis: usize) {
+            for _ in 0..millis {
+                self.now_ms += 1;
+                while let Some((_, origin, bytes)) = self.log.pop_front_if(|(at, ..)| *at <= self.now_ms) {
+                    self.origins[origin].1.pending -= bytes;
+                    self.origins.iter_mut().for_each(|(_, counts)| counts.committed += bytes as u64);
+                }
+                let (now, origins) = (Duration::from_millis(self.now_ms as u64), self.origins.len());
+                for (window, counts) in &mut self.origins {
+                    if let Some(timed) = window.take_committed(*counts) {
+                        window.adjust(timed, now, counts.committed, BOUNDS, origins);
+                    }
+                }
+            }
+        }
+
+        fn write_small_commands(&mut self) {
+            (0..self.origins.len()).for_each(|origin| _ = self.submit(origin, 100));
+            self.wait(2000);
+        }
+    }
+
+    #[test]
+    fn p8_a_slow_disk_stays_busy_and_its_queue_stays_short_under_a_long_load() {
+        for origins in [1, 3] {
+            let mut cluster = Cluster::new(origins, 20, 2);
+            cluster.write_small_commands();
+            let (megabytes, longest_ms) = cluster.load(300);
+            assert!(megabytes >= 5990 && longest_ms <= 1500, "{origins} origins: {megabytes} MB, {longest_ms} ms");
+        }
+    }
+
+    #[test]
+    fn p8_the_window_shrinks_when_the_disk_slows_down() {
+        let mut cluster = Cluster::new(1, 500, 2);
+        cluster.load(5);
+        assert_eq!(cluster.origins[0].0.size(BOUNDS), BOUNDS.max);
+        cluster.bytes_per_ms = 5000;
+        cluster.load(10);
+        let (_, longest_ms) = cluster.load(100);
+        assert!(longest_ms <= 1500, "{longest_ms} ms");
+    }
+
+    #[test]
+    fn a_long_link_has_the_largest_window_from_the_start() {
+        for latency_ms in [20, 100, 500, 1000] {
+            let mut cluster = Cluster::new(3, 1000, latency_ms);
+            cluster.write_small_commands();
+            for _ in 0..10 {
+                assert!(cluster.origins.iter().all(|(window, _)| window.size(BOUNDS) == BOUNDS.max), "{latency_ms} ms");
+                cluster.load(1);
+            }
+        }
+    }
+
+    #[test]
+    fn the_window_recovers_when_a_link_becomes_long_under_load() {
+        let mut cluster = Cluster::new(3, 1000, 1);
+        cluster.load(1);
+        cluster.latency_ms = 500;
+        cluster.load(10);
+        assert!(cluster.origins.iter().all(|(window, _)| window.size(BOUNDS) == BOUNDS.max));
+    }
+
+    #[test]
+    fn a_burst_after_a_pause_does_not_inherit_a_small_window() {
+        let mut cluster = Cluster::new(1, 2, 100);
+        cluster.write_small_commands();
+        cluster.load(30);
+        cluster.wait(10_000);
+        assert!(cluster.origins[0].0.size(BOUNDS) < BOUNDS.max / 2);
+        cluster.submit(0, MB);
+        assert_eq!(cluster.origins[0].0.size(BOUNDS), BOUNDS.max);
+    }
+}
