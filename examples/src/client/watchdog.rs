@@ -1,23 +1,33 @@
-//! Kills the command of `lock` before its lease can expire, also if the client itself is killed or suspended.
+//! Ends the command of `lock` before its lease can expire, also if the client itself is killed or suspended.
 //!
-//! The watchdog is a second process of the client's program. Each line of its input has the id of a process group, and the milliseconds
-//! that the group may still run. It kills the group when that time is over, or when the input ends.
+//! The watchdog is a second process of the client's program, and the parent of the command. On Linux it also adopts the
+//! command's orphans, so every process that the command starts remains its descendant. The client sends it [`Order`]s
+//! and receives [`Report`]s, as lines of JSON on a socket. This file has the client's side, and `supervisor.rs` has the
+//! watchdog's.
 //!
-//! The client may fail at any moment, so the command must not run before the watchdog knows its group. That group has
-//! no id until its process exists. The process therefore begins as a *launcher*, which suspends itself. The client tells
-//! the watchdog, and resumes the launcher, which then replaces itself with the command. The client does not resume it once
-//! the lease has run out, and the launcher gives up if the client has ended.
+//! If the watchdog fails, the client kills the command's process group, so the command must not run before the client
+//! knows that group. The group has no id until its process exists. The process therefore begins as a *launcher*, which
+//! suspends itself. The watchdog reports it, and resumes it once the client has sent a deadline. The launcher then
+//! replaces itself with the command, or gives up if the watchdog has ended.
 
-use std::io::{self, Read as _, Write as _};
-use std::process::{Child, Command, ExitCode, Stdio};
-use std::sync::mpsc::channel;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::process::{Child, Command, ExitCode};
 use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use crate::common::system::{self, Signal};
 use crate::common::terminal::print_error;
 
+mod supervisor;
+
+pub(crate) use supervisor::main;
+
 /// With this first argument, a program must call [`main`].
-pub const ARGUMENT: &str = "--lock-watchdog";
+pub(crate) const ARGUMENT: &str = "--lock-watchdog";
 
 /// With this first argument, a program must call [`launch`].
 pub(crate) const LAUNCH: &str = "--lock-launcher";
@@ -25,64 +35,118 @@ pub(crate) const LAUNCH: &str = "--lock-launcher";
 /// The exit code for a command that cannot start, as in a shell.
 pub(crate) const NOT_STARTED: u8 = 127;
 
-/// Dropping it ends the watchdog, and leaves the group alone.
-pub(crate) struct Watchdog(Child);
+/// The client's handle of a watchdog. Dropping it ends the watchdog, and kills the command unless that has finished.
+pub(crate) struct Watchdog {
+    process: Child,
+    orders: File,
+    reports: UnboundedReceiver<Report>,
+    /// The id of the program and of its process group, until the program has ended.
+    program: Option<u32>,
+    has_finished: bool,
+}
+
+/// A message from the client to the watchdog.
+#[derive(Serialize, Deserialize)]
+enum Order {
+    /// Kill all processes after this time, unless another such order follows.
+    KillAfter(Duration),
+    /// Send this signal to all processes.
+    Signal(Signal),
+}
+
+/// A message from the watchdog to the client.
+#[derive(Serialize, Deserialize)]
+enum Report {
+    /// The program will have this process id.
+    Started(u32),
+    /// The program has ended, so another process may get its id.
+    ProgramEnded,
+    /// The lock may be released. This is the program's exit code, as a shell reports it.
+    Finished(u8),
+}
 
 impl Watchdog {
-    pub(crate) fn start() -> io::Result<Self> {
+    /// Prepares a program, which starts with the first [`kill_at`](Self::kill_at). It gets these additional environment
+    /// variables, and this process's standard input if `has_input` is set.
+    pub(crate) fn start(
+        program: &str,
+        arguments: &[String],
+        variables: [(&str, String); 2],
+        has_input: bool,
+    ) -> io::Result<Self> {
         let mut command = system::this_program()?;
+        command.args([ARGUMENT, program]).args(arguments).envs(variables);
         // In a group of its own, it receives neither Ctrl-C nor Ctrl-Z.
-        let mut watchdog =
-            Self(system::spawn_group(command.arg(ARGUMENT).stdin(Stdio::piped()).stdout(Stdio::piped()))?);
-        // It counts from the moment at which it reads a line, so a slow start would extend the deadline.
-        if let Some(ready) = &mut watchdog.0.stdout {
-            ready.read_exact(&mut [0])?;
-        }
+        let (process, orders) = system::spawn_with_socket(command, has_input)?;
+        let (sender, reports) = unbounded_channel();
+        let mut watchdog = Self { process, orders, reports, program: None, has_finished: false };
+        let mut received = receive(watchdog.orders.try_clone()?);
+        // The watchdog counts from the moment at which it reads an order, so a slow start would extend the deadline.
+        let Some(Report::Started(id)) = received.next() else {
+            return Err(io::Error::other("the watchdog process has failed"));
+        };
+        watchdog.program = Some(id);
+        std::thread::Builder::new().spawn(move || received.try_for_each(|report| sender.send(report).ok()))?;
         Ok(watchdog)
     }
 
-    pub(crate) fn kill_at(&mut self, group: u32, deadline: Instant) {
-        let millis = deadline.saturating_duration_since(Instant::now()).as_millis();
-        let line = format!("{group} {millis}\n");
-        // Without the watchdog, the client still stops the command.
-        let _ = self.0.stdin.as_mut().map(|input| input.write_all(line.as_bytes()));
+    pub(crate) fn kill_at(&self, deadline: Instant) {
+        self.order(&Order::KillAfter(deadline.saturating_duration_since(Instant::now())));
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.order(&Order::Signal(signal));
+    }
+
+    /// Waits until the command has finished, and returns its exit code. Returns `None` if the watchdog has failed. It
+    /// is cancel safe.
+    pub(crate) async fn finished(&mut self) -> Option<u8> {
+        loop {
+            match self.reports.recv().await? {
+                Report::Started(_) => {}
+                Report::ProgramEnded => self.program = None,
+                Report::Finished(code) => {
+                    self.has_finished = true;
+                    return Some(code);
+                }
+            }
+        }
+    }
+
+    fn order(&self, order: &Order) {
+        // If the watchdog has ended, `finished` reports that.
+        let _ = send(&self.orders, order);
     }
 }
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
+        if !self.has_finished {
+            // A watchdog that hangs still has all descendants. If it was killed, only those of the program can be
+            // found.
+            for root in self.program.into_iter().chain([self.process.id()]) {
+                system::signal_descendants(root, self.program, Some(Signal::Kill));
+            }
+        }
+        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 
-/// Runs the watchdog.
-#[must_use]
-pub fn main() -> ExitCode {
-    let (sender, orders) = channel();
-    std::thread::spawn(move || {
-        io::stdin().lines().map_while(|line| parse(&line.ok()?)).try_for_each(|it| sender.send(it))
-    });
-    // Tells the client that the watchdog is ready. If the client has ended, so has the input.
-    let _ = writeln!(io::stdout());
-    let Ok((mut group, mut remaining)) = orders.recv() else { return ExitCode::SUCCESS };
-    while let Ok(order) = orders.recv_timeout(remaining) {
-        (group, remaining) = order;
-    }
-    system::signal_group(group, Signal::Kill);
-    ExitCode::SUCCESS
-}
-
-/// Runs the launcher. The words are the process id of the client, a program, and its arguments. Returns only if that
+/// Runs the launcher. The words are the process id of the watchdog, a program, and its arguments. Returns only if that
 /// program cannot start.
 pub(crate) fn launch(mut words: impl Iterator<Item = String>) -> ExitCode {
-    let client = words.next().and_then(|id| id.parse().ok()).unwrap_or_default();
+    let watchdog = words.next().and_then(|id| id.parse().ok()).unwrap_or_default();
     let program = words.next().unwrap_or_default();
-    let error = system::exec_when_resumed(Command::new(&program).args(words), client);
+    let error = system::exec_when_resumed(Command::new(&program).args(words), watchdog);
     print_error(&format!("lock: cannot start {program}: {error}"));
     ExitCode::from(NOT_STARTED)
 }
 
-fn parse(line: &str) -> Option<(u32, Duration)> {
-    let (group, millis) = line.split_once(' ')?;
-    Some((group.parse().ok()?, Duration::from_millis(millis.parse().ok()?)))
+fn send(mut socket: &File, message: &impl Serialize) -> io::Result<()> {
+    socket.write_all((serde_json::to_string(message)? + "\n").as_bytes())
+}
+
+/// Returns the messages of the other process, until that ends.
+fn receive<T: DeserializeOwned>(socket: File) -> impl Iterator<Item = T> {
+    BufReader::new(socket).lines().map_while(|line| serde_json::from_str(&line.ok()?).ok())
 }

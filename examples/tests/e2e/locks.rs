@@ -19,8 +19,12 @@ fn wait_for_contenders(cluster: &Cluster, count: u64) {
     wait_until("the contenders", || cluster.client(1, &["scan b'job/' --count"]).ok()["result"] == count);
 }
 
-/// Prints the id of a grandchild of the client, which ignores SIGTERM.
-const STUBBORN: &str = "trap '' TERM; sleep 600 & echo $!; wait";
+/// Prints the id of a descendant that ignores SIGTERM. On Linux, it's an orphan with a session of its own.
+const STUBBORN: &str = if cfg!(target_os = "linux") {
+    r#"(setsid sh -c 'trap "" TERM; echo $$; exec sleep 600' &); sleep 600"#
+} else {
+    "trap '' TERM; sleep 600 & echo $!; wait"
+};
 
 fn is_running(pid: &str) -> bool {
     let state = Command::new("ps").args(["-o", "stat=", "-p", pid]).output().unwrap().stdout;
@@ -101,6 +105,102 @@ fn the_command_of_a_killed_or_suspended_client_ends_before_the_next_one_starts()
 
 #[test]
 #[cfg(target_os = "linux")]
+fn a_daemon_survives_a_normal_exit_and_does_not_hold_the_lock() {
+    let cluster = Cluster::start(1);
+    let mut holder = start_lock(&cluster, "1h", "setsid sh -c 'echo $$; exec sleep 600' & read line");
+    let daemon = first_line(&holder);
+    holder.send("");
+    assert!(holder.wait().success());
+    wait_for_contenders(&cluster, 0);
+    assert!(is_running(&daemon));
+    crate::support::run("kill", &daemon);
+}
+
+/// A job below a shell, which dies of SIGTERM. After that signal, the job finishes once the file `go` exists.
+#[cfg(target_os = "linux")]
+fn slow_job(prefix: &str) -> String {
+    let finish = "echo stopping; until [ -e go ]; do sleep 0.05; done; rm go; echo finished; exit";
+    format!(r#"{prefix} sh -c 'trap "{finish}" TERM; echo $PPID; sleep 600 & wait'; echo unreachable"#)
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_job_may_finish_after_its_shell_has_died_of_sigterm() {
+    let cluster = Cluster::start(1);
+    let assert_finishes = |prefix, ttl, code, stop: &dyn Fn(&Process)| {
+        let mut holder = start_lock(&cluster, ttl, &slow_job(prefix));
+        let shell = first_line(&holder);
+        stop(&holder);
+        wait_until("the shell to end", || !is_running(&shell) && holder.output().len() == 2);
+        assert_eq!(holder.child.try_wait().unwrap(), None, "the client waits for the job");
+        std::fs::write(cluster.dir.path().join("go"), "").unwrap();
+        assert_eq!(holder.wait().code(), Some(code));
+        wait_until("the job to finish", || holder.output()[1..] == ["stopping", "finished"]);
+    };
+    for prefix in ["", "setsid"] {
+        assert_finishes(prefix, "1h", 143, &|holder| holder.signal(Signal::TERM));
+    }
+    assert_finishes("setsid", "15s", 4, &|_| cluster.server(1).signal(Signal::STOP));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_descendant_that_ignores_the_signal_is_killed_before_the_lock_is_released() {
+    let cluster = Cluster::start(1);
+    let mut holder = start_lock(&cluster, "4s", STUBBORN);
+    let pid = first_line(&holder);
+    holder.signal(Signal::TERM);
+    first_line(&start_lock(&cluster, "10s", "echo started"));
+    assert!(!is_running(&pid));
+    assert_eq!(holder.wait().code(), Some(143));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn descendants_that_keep_forking_are_all_killed() {
+    let cluster = Cluster::start(1);
+    // Each descendant inherits the file lock, so that becomes free only when the last one has ended.
+    let forker = "for n in $(seq 500); do setsid sleep 100 & [ $n = 20 ] && echo forking; done; wait";
+    // Each generation of this one starts the next in a new session, and exits.
+    std::fs::write(cluster.dir.path().join("hop"), "[ -e hop ] && setsid sh hop &").unwrap();
+    let holder = start_lock(&cluster, "1h", &format!("flock file setsid sh -c 'sh hop; {forker}'"));
+    first_line(&holder);
+    holder.signal(Signal::KILL);
+    let file = std::fs::File::open(cluster.dir.path().join("file")).unwrap();
+    wait_until("all descendants to end", || file.try_lock().is_ok());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_process_that_the_client_may_not_signal_is_reported_and_not_waited_for() {
+    // Only root can start a process of another user.
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let cluster = Cluster::start(1);
+    let client = cluster.client_command(2);
+    let mut restricted = Command::new("setpriv");
+    restricted.args(["--bounding-set=-kill", "--inh-caps=-kill"]).arg(client.get_program()).args(client.get_args());
+    let script = "setpriv --reuid=65534 sh -c 'echo $$; exec sleep 600'; echo unreachable";
+    let mut holder = Process::start(restricted.args(["lock", "job", "--ttl", "1h", "--", "sh", "-c", script]));
+    let pid = first_line(&holder);
+    holder.signal(Signal::TERM);
+    assert_eq!(holder.wait().code(), Some(143));
+    holder.wait_for_line(&["may not signal", &pid]);
+    crate::support::run("kill", &pid);
+}
+
+#[test]
+fn the_command_is_stopped_if_its_watchdog_is_killed() {
+    let cluster = Cluster::start(1);
+    let mut holder = start_lock(&cluster, "1h", "sleep 600 & echo $!; kill -KILL $PPID; wait");
+    let pid = first_line(&holder);
+    assert_eq!(holder.wait().code(), Some(4));
+    wait_until("the command to end", || !is_running(&pid));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
 fn a_standby_takes_over_although_its_program_was_replaced() {
     let cluster = Cluster::start(1);
     let holder = start_lock(&cluster, "10", "echo held; sleep 600");
@@ -120,15 +220,15 @@ fn a_standby_takes_over_although_its_program_was_replaced() {
 }
 
 #[test]
-fn the_launcher_starts_no_command_without_its_client() {
+fn the_launcher_starts_no_command_without_its_watchdog() {
     const NOT_THE_PARENT: &str = "1";
     let ran = run_program(crate::support::program("--lock-launcher").args([NOT_THE_PARENT, "echo", "ran"]), "");
-    assert_eq!(ran.logs("the client has ended").stdout, "");
+    assert_eq!(ran.logs("the watchdog has ended").stdout, "");
 }
 
 #[test]
 #[ignore = "needs strace"]
-fn the_command_ends_if_the_client_is_killed_while_it_starts_the_command() {
+fn the_command_ends_if_the_watchdog_is_killed_while_it_starts_the_command() {
     let cluster = Cluster::start(1);
     let client = cluster.client_command(2);
     let mut strace = Command::new("strace");

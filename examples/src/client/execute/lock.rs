@@ -6,28 +6,25 @@
 //!   0                                           75 %         95 %  100 % of the ttl
 //! ```
 //!
-//! Each renewal begins this time again. The program has a process group of its own, so that the signals also reach its children.
+//! Each renewal begins this time again. A [`Watchdog`] runs the program, and sends the signals to its descendants too.
 
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
-use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use raft_net_kv::{KvClient, KvError, Lock};
 use raft_net_tcp::ClientError;
 use serde_json::json;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{CommandOutput, CommandResult, CommandSource, Console, Exit};
 use crate::client::command::LockCommand;
-use crate::client::watchdog::{LAUNCH, NOT_STARTED, Watchdog};
+use crate::client::watchdog::{NOT_STARTED, Watchdog};
 use crate::common::signals::{self, Signals};
 use crate::common::system::{self, Signal};
 use crate::common::terminal::print_error;
 
 struct Program {
-    group: u32,
     watchdog: Watchdog,
     /// The last signal that was passed on to it.
     forwarded: Option<Signal>,
@@ -82,10 +79,10 @@ async fn run_locked(
     signals: Signals,
 ) -> (CommandOutput, Option<Signal>) {
     let (mut output, signal) = match Program::start(command, &lock, source) {
-        Ok((mut program, child)) => match program.supervise(child, &lock, command.ttl / 5, signals).await {
-            Ok(status) => (finished(status, lock.token()), program.forwarded),
-            Err(error) => {
-                let message = format!("the command was stopped: {error}");
+        Ok(mut program) => match program.supervise(&lock, command.ttl / 5, signals).await {
+            Ok(code) => (finished(code, lock.token()), program.forwarded),
+            Err(reason) => {
+                let message = format!("the command was stopped: {reason}");
                 return (CommandOutput::error("lock", &message, Exit::Unknown), program.forwarded);
             }
         },
@@ -109,88 +106,66 @@ async fn release<T>(request: impl Future<Output = Result<T, KvError>>, is_urgent
 }
 
 impl Program {
-    fn start(command: &LockCommand, lock: &Lock, source: CommandSource) -> io::Result<(Self, Child)> {
-        let mut watchdog = Watchdog::start()?;
+    fn start(command: &LockCommand, lock: &Lock, source: CommandSource) -> io::Result<Self> {
         // The input may have further commands. A read from the terminal would suspend a process outside of its group.
         let has_input = source == CommandSource::Arguments && !io::stdin().is_terminal();
-        let mut launcher = system::this_program()?;
-        launcher
-            .args([LAUNCH, &std::process::id().to_string(), &command.program])
-            .args(&command.arguments)
-            .env("RAFT_LOCK_TOKEN", lock.token().to_string())
-            .env("RAFT_LOCK_KEY", lock.key().to_string())
-            .stdin(if has_input { Stdio::inherit() } else { Stdio::null() });
-        let child = system::spawn_group(&mut launcher)?;
-        let group = child.id();
-        watchdog.kill_at(group, lock.lease().valid_until());
-        system::wait_until_suspended(&child);
-        // This client may have been suspended, or the launcher slow. `supervise` then reports the lost lease.
-        if Instant::now() < lock.lease().valid_until() {
-            system::set_suspended(&child, false);
-        } else {
-            system::signal_group(group, Signal::Kill);
-        }
-        Ok((Self { group, watchdog, forwarded: None }, child))
+        let variables = [("RAFT_LOCK_TOKEN", lock.token().to_string()), ("RAFT_LOCK_KEY", lock.key().to_string())];
+        let watchdog = Watchdog::start(&command.program, &command.arguments, variables, has_input)?;
+        Ok(Self { watchdog, forwarded: None })
     }
 
-    /// Waits until the program ends. It gets SIGTERM if the lease has less time than `grace`.
-    async fn supervise(
-        &mut self,
-        mut child: Child,
-        lock: &Lock,
-        grace: Duration,
-        mut signals: Signals,
-    ) -> Result<Option<ExitStatus>, KvError> {
-        let mut ended = spawn_blocking(move || child.wait().ok());
+    /// Waits until the command has finished, and returns its exit code or the reason why it was stopped. It gets
+    /// SIGTERM if the lease has less time than `grace`.
+    async fn supervise(&mut self, lock: &Lock, grace: Duration, mut signals: Signals) -> Result<u8, String> {
+        let lease_lost = || KvError::LeaseLost(lock.lease().id()).to_string();
         let mut lost = pin!(lock.lost());
-        let error = loop {
+        let reason = loop {
             let deadline = lock.lease().valid_until();
-            self.watchdog.kill_at(self.group, deadline);
+            self.watchdog.kill_at(deadline);
             if deadline.saturating_duration_since(Instant::now()) <= grace {
-                self.signal(Signal::Terminate);
-                drop(timeout_at(deadline.into(), &mut ended).await);
-                break KvError::LeaseLost(lock.lease().id());
+                self.watchdog.signal(Signal::Terminate);
+                match timeout_at(deadline.into(), self.watchdog.finished()).await {
+                    Ok(_) => return Err(lease_lost()),
+                    Err(_) => break lease_lost(),
+                }
             }
             tokio::select! {
                 biased;
-                error = &mut lost => break error,
-                status = &mut ended => {
-                    if Instant::now() < deadline {
-                        // Its children must not outlive the lock.
-                        self.signal(Signal::Kill);
-                        return Ok(status.ok().flatten());
-                    }
-                    // This process was suspended, and the watchdog has killed the program.
-                    break KvError::LeaseLost(lock.lease().id());
+                error = &mut lost => break error.to_string(),
+                code = self.watchdog.finished() => {
+                    return match code {
+                        Some(code) if Instant::now() < deadline => Ok(code),
+                        // This process was suspended, and the watchdog has killed the program.
+                        Some(_) => Err(lease_lost()),
+                        None => Err("its watchdog process has failed".into()),
+                    };
                 }
-                signal = signals.next() => {
-                    // The program may ignore Ctrl-C, and the user must still get the prompt back.
-                    let is_repeated = signal == Signal::Interrupt && self.forwarded == Some(signal);
-                    if signal == Signal::Interrupt && !is_repeated {
-                        print_error("lock: the program is interrupted; if it continues, another Ctrl-C kills it");
-                    }
-                    self.signal(if is_repeated { Signal::Kill } else { signal });
-                    self.forwarded = Some(signal);
-                }
+                signal = signals.next() => self.forward(signal),
                 () = sleep(CHECK_INTERVAL) => {}
             }
         };
-        self.signal(Signal::Kill);
-        Err(error)
+        self.watchdog.signal(Signal::Kill);
+        let _ = timeout(KILL_TIME, self.watchdog.finished()).await;
+        Err(reason)
     }
 
-    fn signal(&self, signal: Signal) {
-        system::signal_group(self.group, signal);
+    fn forward(&mut self, signal: Signal) {
+        // The program may ignore Ctrl-C, and the user must still get the prompt back.
+        let is_repeated = signal == Signal::Interrupt && self.forwarded == Some(signal);
+        if signal == Signal::Interrupt && !is_repeated {
+            print_error("lock: the program is interrupted; if it continues, another Ctrl-C kills it");
+        }
+        self.watchdog.signal(if is_repeated { Signal::Kill } else { signal });
+        self.forwarded = Some(signal);
     }
 }
 
-fn finished(status: Option<ExitStatus>, token: u64) -> CommandOutput {
-    let code_of = |status: ExitStatus| {
-        system::ending_signal(status).map(signals::exit_code).or_else(|| status.code()?.try_into().ok())
-    };
-    let code = status.and_then(code_of).unwrap_or(u8::MAX);
+fn finished(code: u8, token: u64) -> CommandOutput {
     let output = CommandOutput::ok("lock", String::new(), json!({"ok": code == 0, "token": token, "status": code}));
     CommandOutput { exit: if code == 0 { Exit::Ok } else { Exit::Program(code) }, ..output }
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The longest wait for killed processes. One that hangs in the kernel ends only later, but runs no more of its code.
+const KILL_TIME: Duration = Duration::from_secs(2);

@@ -1,18 +1,26 @@
 //! Signals, terminals and limits on Linux and macOS.
 
 use std::fs::{File, OpenOptions};
-use std::io;
-use std::os::fd::AsFd as _;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
 
-use nix::sys::signal::{SIGTTIN, SigSet};
+use nix::sys::signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTIN, SIGTTOU, SigSet};
 use nix::unistd::{getpgrp, tcgetpgrp};
-use rustix::io::retry_on_intr;
+use rustix::cmsg_space;
+use rustix::io::{Errno, retry_on_intr};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+    recvmsg, sendmsg,
+};
 use rustix::process::{
-    self, Pid, Resource, Rlimit, WaitId, WaitIdOptions, getpid, getrlimit, kill_process, kill_process_group, setrlimit,
-    waitid,
+    self, Pid, Resource, Rlimit, WaitId, WaitIdOptions, WaitOptions, getpid, getrlimit, kill_process,
+    kill_process_group, setrlimit, test_kill_process_group, waitid,
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -41,6 +49,12 @@ pub(crate) fn on_hangup(action: impl Fn()) -> impl Future<Output = ()> {
     }
 }
 
+/// From now on, this thread and those that it starts don't receive the signals that ask a process to end. Nor does a
+/// write to the terminal suspend them.
+pub(crate) fn block_stop_signals() {
+    let _ = SigSet::from_iter([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTOU]).thread_block();
+}
+
 /// Ends this process at once, so that it cannot flush anything.
 pub(crate) fn kill_this_process() -> ! {
     let _ = kill_process(getpid(), process::Signal::KILL);
@@ -54,6 +68,47 @@ pub(crate) fn spawn_group(command: &mut Command) -> io::Result<Child> {
     command.process_group(0).spawn()
 }
 
+/// Like [`spawn_group`], but also returns a socket whose other end the program gets from [`parent_socket`].
+///
+/// The socket takes the place of the program's standard input. If `has_input` is set, our own standard input is sent
+/// through it.
+pub(crate) fn spawn_with_socket(mut command: Command, has_input: bool) -> io::Result<(Child, File)> {
+    let (ours, theirs) = UnixStream::pair()?;
+    // A program that is suspended must not block this process once the socket is full.
+    ours.set_write_timeout(Some(Duration::from_millis(10)))?;
+    let stdin = io::stdin();
+    let descriptors = [stdin.as_fd()];
+    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
+    let mut attached = SendAncillaryBuffer::new(&mut space);
+    if has_input {
+        attached.push(SendAncillaryMessage::ScmRights(&descriptors));
+    }
+    sendmsg(&ours, &[IoSlice::new(&[0])], &mut attached, SendFlags::empty())?;
+    let child = spawn_group(command.stdin(OwnedFd::from(theirs)))?;
+    Ok((child, OwnedFd::from(ours).into()))
+}
+
+/// Returns the socket of a process that [`spawn_with_socket`] has started, and the standard input that was sent to it.
+pub(crate) fn parent_socket() -> io::Result<(File, Stdio)> {
+    let socket = io::stdin().as_fd().try_clone_to_owned()?;
+    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
+    let mut attached = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut attached, RecvFlags::empty())?;
+    let received = match attached.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(mut descriptors)) => descriptors.next(),
+        _ => None,
+    };
+    // Unlike the received descriptor, a copy is closed when a child starts its program.
+    let input = received.map(|input| input.try_clone()).transpose()?;
+    Ok((socket.into(), input.map_or_else(Stdio::null, Stdio::from)))
+}
+
+/// Waits until a child has ended, and returns its id and its status. Returns `None` if there are no children.
+pub(crate) fn wait_for_any_child() -> Option<(u32, ExitStatus)> {
+    let (id, status) = retry_on_intr(|| process::wait(WaitOptions::empty())).ok()??;
+    Some((id.as_raw_pid().cast_unsigned(), ExitStatus::from_raw(status.as_raw())))
+}
+
 /// Fails if this system cannot send signals. [`signal_group`] and [`set_suspended`] do nothing then.
 pub(crate) const fn check_signals() -> Result<(), &'static str> {
     Ok(())
@@ -61,15 +116,29 @@ pub(crate) const fn check_signals() -> Result<(), &'static str> {
 
 /// Sends a signal to a process group, unless that has ended.
 pub(crate) fn signal_group(group: u32, signal: Signal) {
-    // The id 1 would mean all processes.
-    let Some(group) = i32::try_from(group).ok().filter(|id| *id > 1).and_then(Pid::from_raw) else { return };
-    let signal = match signal {
-        Signal::Interrupt => process::Signal::INT,
-        Signal::Kill => process::Signal::KILL,
-        Signal::Terminate => process::Signal::TERM,
-    };
+    let Some(group) = group_id(group) else { return };
     // A suspended process handles the signal only when it continues.
-    let _ = kill_process_group(group, signal).and_then(|()| kill_process_group(group, process::Signal::CONT));
+    let _ = kill_process_group(group, signal.into()).and_then(|()| kill_process_group(group, process::Signal::CONT));
+}
+
+/// Whether a process group still has a member.
+pub(crate) fn group_exists(group: u32) -> bool {
+    group_id(group).is_some_and(|group| test_kill_process_group(group) != Err(Errno::SRCH))
+}
+
+fn group_id(group: u32) -> Option<Pid> {
+    // The id 1 would mean all processes.
+    i32::try_from(group).ok().filter(|id| *id > 1).and_then(Pid::from_raw)
+}
+
+impl From<Signal> for process::Signal {
+    fn from(signal: Signal) -> Self {
+        match signal {
+            Signal::Interrupt => Self::INT,
+            Signal::Kill => Self::KILL,
+            Signal::Terminate => Self::TERM,
+        }
+    }
 }
 
 /// Suspends or resumes a process, unless it has ended.
@@ -91,12 +160,12 @@ pub(crate) fn exec_when_resumed(command: &mut Command, parent: u32) -> io::Error
     }
     // The setting would outlast `exec`. From here on, the watchdog ends the program.
     signal_at_end_of_parent(None);
-    if has_parent() { command.exec() } else { io::Error::other("the client has ended") }
+    if has_parent() { command.exec() } else { io::Error::other("the watchdog has ended") }
 }
 
 /// Waits until a process has suspended itself, or has ended.
 pub(crate) fn wait_until_suspended(child: &Child) {
-    // NOWAIT leaves the exit status for `Child::wait`.
+    // NOWAIT leaves the exit status to be collected.
     let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
     let _ = retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(child)), options));
 }

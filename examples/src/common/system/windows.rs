@@ -5,7 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::windows::io::AsHandle as _;
 use std::os::windows::process::CommandExt as _;
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 use tokio::signal::windows::{ctrl_break, ctrl_c};
 
@@ -24,6 +24,8 @@ pub(crate) fn stop_signals() -> io::Result<impl AsyncFnMut() -> Signal> {
 
 pub(crate) async fn on_hangup(_: impl Fn()) {}
 
+pub(crate) const fn block_stop_signals() {}
+
 /// The exit ends all other threads where they are, and runs no destructors.
 pub(crate) fn kill_this_process() -> ! {
     crate::common::signals::exit(Signal::Kill)
@@ -34,11 +36,27 @@ pub(crate) fn spawn_group(command: &mut Command) -> io::Result<Child> {
     command.creation_flags(CREATE_NEW_PROCESS_GROUP).spawn()
 }
 
+pub(crate) fn spawn_with_socket(_: Command, _: bool) -> io::Result<(Child, File)> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn parent_socket() -> io::Result<(File, Stdio)> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(crate) const fn wait_for_any_child() -> Option<(u32, ExitStatus)> {
+    None
+}
+
 pub(crate) const fn check_signals() -> Result<(), &'static str> {
     Err("not available on Windows, which has no signals")
 }
 
 pub(crate) const fn signal_group(_: u32, _: Signal) {}
+
+pub(crate) const fn group_exists(_: u32) -> bool {
+    false
+}
 
 pub(crate) const fn set_suspended(_: &Child, _: bool) {}
 
