@@ -138,7 +138,9 @@ async fn execute(raft: &Raft<Counter>, line: &str) -> Result<String, Cause> {
             Ok(format!("removed server {id}"))
         }
         ["backup", file] => {
-            raft.backup(file).await?;
+            if raft.backup(file).await?.may_be_old {
+                return Err(format!("saved {file}, but there is no leader, so it may lack acknowledged writes").into());
+            }
             Ok(format!("saved {file}"))
         }
         ["status"] => {

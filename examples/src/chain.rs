@@ -17,6 +17,7 @@ use serde_json::json;
 
 use crate::client::execute::merged;
 use crate::common::block_text;
+use crate::common::escape::without_controls;
 use crate::common::terminal::{check_output, print_error, progress_bar};
 use noted_block::NotedBlock;
 
@@ -177,7 +178,7 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
     let (from, to) = (LogIndex(range.from), LogIndex(range.to));
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let mut print = |line: String| {
-        if check_output(writeln!(out, "{line}")) { Ok(()) } else { Err(ChainError::OutputEnded) }
+        if check_output(writeln!(out, "{}", without_controls(&line))) { Ok(()) } else { Err(ChainError::OutputEnded) }
     };
     let skipped = skipped_blocks(inspection.snapshot(), inspection.blocks(LogIndex(1), to).map_while(Result::ok));
     let mut next = from;

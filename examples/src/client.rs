@@ -20,7 +20,7 @@ pub mod execute;
 pub mod load_generator;
 mod raw;
 pub(crate) mod shell;
-pub mod watchdog;
+pub(crate) mod watchdog;
 
 /// Read and write keys from the command line, a script on standard input, or a prompt
 #[derive(Clone, Debug, clap::Parser)]
@@ -193,6 +193,13 @@ fn run_line(
 fn print_output(args: &ClientArgs, output: &CommandOutput) -> bool {
     if let (Some(note), ClientOutputFormat::Repr) = (&output.note, args.output) {
         print_error(note);
+    }
+    if let Some(listing) = &output.listing {
+        return if args.format() == ClientOutputFormat::Json {
+            listing.print_in(&output.json)
+        } else {
+            listing.print()
+        };
     }
     // Any other byte on standard output would damage the backup.
     let print = |line: &str| {

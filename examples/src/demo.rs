@@ -247,7 +247,7 @@ fn server_id(word: &str, shared: &SharedArgs) -> Result<u16, String> {
 
 /// The output also names the server that replied, and the block.
 async fn run_client_command(line: &str, console: Console, client: &mut KvClient) -> Option<Exit> {
-    let output = match ClientCommand::parse(line) {
+    let mut output = match ClientCommand::parse(line) {
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
         Ok(Some(ClientCommand::Help(page))) => match page.text(FAULT_HELP, HELP) {
@@ -257,6 +257,9 @@ async fn run_client_command(line: &str, console: Console, client: &mut KvClient)
         Ok(Some(command)) => execute_in(console, client, &command).await,
         Err(error) => CommandOutput::usage_error(line, &error),
     };
+    if let Some(listing) = output.listing.take() {
+        output.text = listing.into_text();
+    }
     let answered_by = output.answered_by.map_or_else(String::new, |(server, height)| {
         // After several lines of output, the server and the block get a line of their own.
         let separator = if output.text.contains('\n') { "\n" } else { "  " };

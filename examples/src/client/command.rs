@@ -224,7 +224,7 @@ snapshot                    take a snapshot on every server, which shortens thei
 scrub                       have every server check its files and repair any damage; see status --details for results
 hash                        show each server's revision, number of keys and hash of those keys
 backup <file>               save all data to a new file; restore it with `raftkv server <id> --restore <file>`
-                            Use - as the file to write to standard output: raftkv client backup - | gzip > backup.gz
+                            Use - as the file to write to standard output: umask 077; raftkv client backup - > FILE
 user add <name> [password]  create a user; a user without a password needs a certificate with the same name
 user password <name> <password>, user grant|revoke <name> <role>, user show|delete <name>, user list
 role add|show|delete <role>, role list

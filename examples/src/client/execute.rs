@@ -19,13 +19,16 @@ mod each_server;
 mod failure;
 mod keys;
 mod leases;
+mod listing;
 mod lock;
 mod revisions;
+mod scan;
 mod status;
 mod users;
 
 pub(crate) use failure::{certificate_advice, failed};
 pub(crate) use keys::{TWINS, meta_json};
+pub use listing::Listing;
 pub use status::status_text;
 pub(crate) use status::{Overview, status_json};
 
@@ -38,6 +41,8 @@ pub struct CommandOutput {
     pub text: String,
     /// For `--raw`.
     pub raw: RawOutput,
+    /// The result of `scan` or `history`, which takes the place of `text`, `raw` and the list `result` in `json`.
+    pub listing: Option<Listing>,
     /// An error or a remark, for standard error.
     pub note: Option<String>,
     /// The server that replied, and the block of the write or read.
@@ -94,7 +99,7 @@ pub enum Exit {
     Unreachable,
     /// Timed out: the command may have been executed.
     Unknown,
-    /// `status` has found a problem in a cluster that still works.
+    /// `status` has found a problem in a cluster that still works, or `backup` has saved a file that may be old.
     Degraded,
     /// With `--raw`: the key does not exist.
     Missing,
@@ -157,6 +162,10 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
             ClientCommand::Watch { key, keys, from, limit } => {
                 revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
             }
+            ClientCommand::Scan { prefix, query, details } => {
+                scan::run(client, prefix.as_ref(), query, *details, console.format).await
+            }
+            ClientCommand::History(Some(key)) => revisions::key_history(client, key, console.format).await,
             ClientCommand::Lock(command) => lock::run(client, command, console).await,
             ClientCommand::Backup(path) if path == "-" => backup::to_output(client, console).await,
             // These commands take several requests, each of which has the whole timeout.
@@ -177,7 +186,7 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
     interruptible(running).await.unwrap_or_else(|| failure::interrupted(command))
 }
 
-/// The same without `Watch`, `Lock` and `backup -`, which need a console.
+/// The same without `Scan`, the `History` of a key, `Watch`, `Lock` and `backup -`, which need a console.
 pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
     let result = try_execute(client, command, None).await;
     failure::explained(client, command, result).await
@@ -197,11 +206,9 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Op
             let answer = client.compare_and_swap(key.into(), expected.into(), new.into()).await?;
             keys::written(client, name, key, &answer).await
         }
-        ClientCommand::Scan { prefix, query, details } => keys::scan(client, prefix.as_ref(), query, *details).await?,
         ClientCommand::Transaction { conditions, then, otherwise } => {
             keys::transaction(client, conditions, then, otherwise).await?
         }
-        ClientCommand::History(Some(key)) => revisions::key_history(client, key).await?,
         ClientCommand::History(None) => revisions::summary(client).await?,
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
@@ -248,9 +255,12 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Op
         ClientCommand::Scrub => each_server::scrub(client, timeout).await?,
         ClientCommand::Hash => each_server::hash(client, timeout).await?,
         ClientCommand::Backup(path) => backup::to_file(client, path).await?,
-        ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help(_) | ClientCommand::Exit => {
-            CommandOutput::ok(name, String::new(), json!({}))
-        }
+        ClientCommand::Scan { .. }
+        | ClientCommand::History(Some(_))
+        | ClientCommand::Watch { .. }
+        | ClientCommand::Lock(_)
+        | ClientCommand::Help(_)
+        | ClientCommand::Exit => CommandOutput::ok(name, String::new(), json!({})),
     })
 }
 
@@ -265,13 +275,13 @@ impl CommandOutput {
 
     fn ok(name: &str, text: String, fields: Json) -> Self {
         let json = merged(json!({"command": name, "ok": true}), fields);
-        Self { json, text, raw: RawOutput::Text, note: None, answered_by: None, exit: Exit::Ok }
+        Self { json, text, raw: RawOutput::Text, listing: None, note: None, answered_by: None, exit: Exit::Ok }
     }
 
     pub(super) fn error(name: &str, error: &str, exit: Exit) -> Self {
         let json = json!({"command": name, "ok": false, "unknown": exit == Exit::Unknown, "error": error});
         let note = Some(format!("{name}: {error}"));
-        Self { json, text: String::new(), raw: RawOutput::Text, note, answered_by: None, exit }
+        Self { json, text: String::new(), raw: RawOutput::Text, listing: None, note, answered_by: None, exit }
     }
 
     fn with_raw(self, raw: RawOutput) -> Self {

@@ -15,6 +15,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
+use super::escape::without_controls;
 use super::{signals, system};
 use crate::client::execute::CommandSource;
 
@@ -121,13 +122,13 @@ pub(crate) fn is_in_background() -> bool {
 /// `fg` need not send a signal to a job that runs, so the job polls. It takes longer than this to type a command.
 const FOREGROUND_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Prints a line to standard output. Returns `false` if that accepts nothing more.
+/// Prints a line to standard output, with its control characters escaped. Returns `false` if that accepts nothing more.
 pub fn print_line(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
-    check_output(writeln!(out, "{text}").and_then(|()| out.flush()))
+    check_output(writeln!(out, "{}", without_controls(text)).and_then(|()| out.flush()))
 }
 
-/// Like [`print_line`], for any bytes and without a newline.
+/// Like [`print_line`], for any bytes, and without escapes or a newline.
 pub(crate) fn print_bytes(bytes: &[u8]) -> bool {
     let mut out = std::io::stdout().lock();
     check_output(out.write_all(bytes).and_then(|()| out.flush()))
@@ -159,9 +160,9 @@ pub fn finish(program: &str, result: Result<(), String>) -> ExitCode {
 
 static IS_OUTPUT_INCOMPLETE: AtomicBool = AtomicBool::new(false);
 
-/// Prints a line to standard error.
+/// Prints a line to standard error, with its control characters escaped.
 pub fn print_error(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", without_controls(text));
 }
 
 /// Prints the log of a client to standard error. It has the reason for each request that takes long.

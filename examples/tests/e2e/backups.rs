@@ -15,7 +15,7 @@ use raft_typed::session::Sessions;
 use serde_json::Value;
 
 use crate::command_line::shell;
-use crate::support::{Cluster, PASSWORD, ProgramOutput, program, run_program, wait_until};
+use crate::support::{Cluster, PASSWORD, ProgramOutput, program, run_program, wait_for, wait_until};
 
 /// Leaves the cluster stopped, without files.
 fn back_up(cluster: &mut Cluster) -> PathBuf {
@@ -98,7 +98,7 @@ fn d16_a_restore_refuses_a_wrong_directory_before_it_reads_the_file() {
 }
 
 #[test]
-fn root_gets_a_backup_without_a_leader_and_a_warning() {
+fn root_gets_a_backup_without_a_leader_but_with_exit_code_5() {
     let mut cluster = Cluster::storing(2, "1", "42");
     cluster.enable_users(&[]);
     cluster.converged();
@@ -107,7 +107,8 @@ fn root_gets_a_backup_without_a_leader_and_a_warning() {
     let save =
         |user: &[&str]| cluster.client(1, &[user, &["--timeout=2s", "backup", backup.to_str().unwrap()]].concat());
     let root = format!("--user=root:{PASSWORD}");
-    wait_until("a backup", || save(&[&root]).stdout.contains("may be old"));
+    let saved = wait_for("a backup", || Some(save(&[&root])).filter(|_| backup.exists()));
+    saved.code(5).prints("may be old");
     let verified = verify(&backup).code(0).lines().remove(0);
     assert!(verified["may_be_old"] == true && verified["keys"] == 1, "{verified}");
     fs::remove_file(&backup).unwrap();
@@ -254,6 +255,33 @@ fn d16_the_recipe_for_a_schedule_replaces_a_backup_only_by_a_good_one() {
         cluster.kill(server);
         assert!(!shell(&cluster, &script).logs(message).status.success());
         assert!(names(&dir) == ["Monday.backup"] && fs::read(&file).unwrap() == good);
+    }
+}
+
+#[test]
+fn the_recipes_for_a_stream_create_a_private_file_and_keep_it_while_there_is_no_leader() {
+    let mut cluster = Cluster::storing(2, "1", "42");
+    let setup = r#"export RAFT_SERVERS=2; umask 0; podman() { "${@:3}"; }; kubectl() { "${@:4}"; }"#;
+    let recipes = [
+        ("Back up", "monday.backup.gz"),
+        ("Restore in a container", "monday.backup"),
+        ("Restore on Kubernetes", "monday.backup"),
+    ];
+    let script = |heading| format!("{setup}\n{}", recipe(heading));
+    for (heading, name) in recipes {
+        // An earlier attempt may have left files that everybody can read.
+        shell(&cluster, "umask 0; touch new.gz new.backup").code(0);
+        shell(&cluster, &script(heading)).code(0);
+        let mode = fs::metadata(cluster.dir.path().join(name)).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600, "{heading}");
+    }
+
+    cluster.kill(2);
+    for (heading, name) in recipes {
+        let file = cluster.dir.path().join(name);
+        let good = fs::read(&file).unwrap();
+        shell(&cluster, &format!("raftkv() {{ command raftkv \"$@\" --timeout=3s; }}; {}", script(heading))).code(5);
+        assert!(fs::read(&file).unwrap() == good, "{heading}");
     }
 }
 

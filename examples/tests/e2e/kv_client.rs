@@ -1,10 +1,11 @@
-//! The example in the documentation of `KvClient` works with a default `raftkv server`.
+//! `KvClient` with a default `raftkv server`, beginning with the example in its documentation.
 
 use std::time::Duration;
 
+use raft_core::NodeId;
 use raft_kv::store::{Condition, Expiry, Key, Operation, Value};
 use raft_net_kv::{KvClient, KvError};
-use raft_net_tcp::{Client, ClientOptions};
+use raft_net_tcp::{Client, ClientError, ClientOptions};
 
 use crate::support::Cluster;
 
@@ -34,4 +35,58 @@ fn that_test_has_the_code_of_the_documentation() {
         after_address.take_while(|line| !line.starts_with("/// #")).map(|line| line[3..].trim()).collect();
     let test: Vec<_> = include_str!("kv_client.rs").lines().map(str::trim).collect();
     assert!(test.windows(example.len()).any(|lines| lines == example), "{example:#?}");
+}
+
+fn connect(cluster: &Cluster) -> KvClient {
+    let mut options = ClientOptions::default();
+    options.cluster = "example".into();
+    options.deadline = Duration::from_secs(30);
+    KvClient::new(Client::new([(Client::ANY_SERVER, cluster.address(1))], options))
+}
+
+#[tokio::test]
+async fn the_keys_of_a_large_lease_are_those_of_one_revision() {
+    let cluster = Cluster::start(1);
+    let mut client = connect(&cluster);
+    let id = client.grant_lease(Duration::from_hours(1)).await.unwrap().value.id;
+    let attach =
+        |key: &Key| Operation::Write { key: key.clone(), value: Some(Value::of_bytes(b"")), expiry: Expiry::Lease(id) };
+    let [first, last] = [b"a", b"z"].map(|name| Key::of_bytes(name));
+    // Several pages of other keys lie between those two.
+    for batch in 0..8 {
+        let keys = (0..500).map(|number| Key::of_bytes(format!("m{batch}{number:0999}").as_bytes()));
+        client.transaction(vec![], keys.map(|key| attach(&key)).collect(), vec![]).await.unwrap();
+    }
+    client.put(Key::of_bytes(b"without a lease"), Value::of_bytes(b"")).await.unwrap();
+    client.write(attach(&last)).await.unwrap();
+    assert_eq!(client.lease(id).await.unwrap().1.len(), 4001);
+
+    let mut writer = client.clone();
+    let swap_for_ever = async {
+        for (old, new) in [(&last, &first), (&first, &last)].into_iter().cycle() {
+            writer
+                .transaction(vec![], vec![Operation::Delete { key: old.clone() }, attach(new)], vec![])
+                .await
+                .unwrap();
+        }
+    };
+    let read = async {
+        for _ in 0..20 {
+            assert_eq!(client.lease(id).await.unwrap().1.len(), 4001);
+        }
+    };
+    tokio::select! {
+        () = swap_for_ever => {}
+        () = read => {}
+    }
+}
+
+#[tokio::test]
+async fn an_address_with_control_characters_is_refused() {
+    let cluster = Cluster::storing(1, "1", "1");
+    let added = connect(&cluster).cluster().operator().add_member(NodeId(2), "a\nserver 3: b:1").await;
+    assert!(
+        matches!(&added, Err(ClientError::Denied { reason }) if reason.contains("control characters")),
+        "{added:?}"
+    );
 }

@@ -48,6 +48,7 @@ mod releases;
 mod resources;
 mod revisions;
 mod routes;
+mod scans;
 mod scripts;
 mod sessions;
 mod stand_in;

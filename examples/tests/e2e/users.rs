@@ -76,3 +76,23 @@ fn the_log_and_the_chain_name_the_callers_but_no_password() {
     assert!(puts[0]["caller"].as_str().unwrap().starts_with(r#"a token of "root""#), "{puts:?}");
     assert_eq!(puts[1]["caller"], "an anonymous client");
 }
+
+#[test]
+fn a_name_with_control_characters_is_printed_as_a_literal_that_commands_accept() {
+    const NAME: &str = r"'intruder\r\x1b[2K\x9bada\nbob'";
+    let mut cluster = Cluster::start(1);
+    cluster
+        .script(1, &[], &format!("user add ada\nuser add {NAME}\nrole add {NAME}\nuser grant {NAME} {NAME}"))
+        .code(0);
+    let text = |command: &str| cluster.client(1, &["-o", "repr", command]).code(0).stdout;
+    assert_eq!(text("user list"), format!("ada\n{NAME}\n"));
+    assert_eq!(text("role list"), format!("{NAME}\n"));
+    assert_eq!(text(&format!("user show {NAME}")), format!("{NAME}\n"));
+
+    let json = cluster.client(1, &["role list"]).prints(r"intruder\r\u001b[2K\u009bada\nbob");
+    assert_eq!(json.ok()["result"][0], "intruder\r\x1b[2K\u{9b}ada\nbob");
+    cluster.client(1, &["-o", "repr", "a\x1b[2K"]).code(2).logs(r"unknown command: a\u001b[2K");
+    cluster.kill(1);
+    let exported = run_program(program("chain").arg("show").arg(cluster.server_dir(1)), "").prints("intruder").stdout;
+    assert!(!exported.contains(['\r', '\x1b', '\u{9b}']) && !exported.contains("\nbob"), "{exported:?}");
+}

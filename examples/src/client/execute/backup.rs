@@ -18,7 +18,7 @@ pub(super) async fn to_file(client: &mut KvClient, path: &str) -> CommandResult 
 pub(super) async fn to_output(client: &mut KvClient, console: Console) -> CommandResult {
     // In a script, the results of other commands would be mixed with the backup.
     if console.source != CommandSource::Arguments || stdout().is_terminal() {
-        let error = "- needs a pipe or a file of its own, as in: raftkv client backup - | gzip > backup.gz";
+        let error = "- needs a pipe or a file of its own, as in: umask 077; raftkv client backup - | gzip > backup.gz";
         return Ok(CommandOutput::error("backup", error, Exit::Usage));
     }
     let copy = async {
@@ -35,7 +35,7 @@ fn report(result: Result<BackupInfo, BackupError>, target: &str) -> CommandResul
             let text = format!("saved all data up to block {last} in {target}");
             let output = CommandOutput::ok("backup", text, json!({"height": last.0, "may_be_old": may_be_old}));
             let warning = "there is no leader, so this backup may be old: later blocks may exist on other servers";
-            Ok(if may_be_old { output.with_hint(warning) } else { output })
+            Ok(if may_be_old { CommandOutput { exit: Exit::Degraded, ..output.with_hint(warning) } } else { output })
         }
         Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {
             Err(error.clone().into())

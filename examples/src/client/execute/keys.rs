@@ -1,18 +1,17 @@
 //! The commands that read and write keys.
 
-use raft_kv::internals::Pair;
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Condition, Expiry, KeyRange, KeyRecord, Lifetime, Operation, OperationOutcome, QueryReply, RangePage, RangeQuery,
-    RecordMeta, StoreError, Value,
+    Condition, Expiry, KeyRange, KeyRecord, Lifetime, Operation, OperationOutcome, QueryReply, RangeQuery, RecordMeta,
+    Value,
 };
-use raft_net_kv::{KvClient, KvError, TransactionOutcome};
+use raft_net_kv::{KvClient, TransactionOutcome};
 use raft_net_tcp::ClientResponse;
 use serde_json::{Value as Json, json};
 
 use super::{CommandOutput, CommandResult, Exit, MISSING, RawOutput, hash, merged};
-use crate::client::raw::{pair_lines, value_bytes};
-use crate::common::block_text::{self, date_text, literal};
+use crate::client::raw::value_bytes;
+use crate::common::block_text::{date_text, literal};
 
 pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, details: bool) -> CommandResult {
     let found = |value: Option<&Value>| {
@@ -77,78 +76,6 @@ pub(super) fn acknowledged<T>(name: &str, result: &str, answer: &ClientResponse<
     CommandOutput::ok(name, result.into(), merged(common, fields)).answered_by(answer)
 }
 
-pub(super) async fn scan(
-    client: &mut KvClient,
-    prefix: Option<&Literal>,
-    query: &RangeQuery,
-    details: bool,
-) -> CommandResult {
-    let keys = prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(&prefix.key()));
-    let mut plain = RangeQuery::new(keys);
-    plain.limit = query.limit;
-    let has_options = details || *query != plain;
-    let (output, is_empty) = match client.range(query.clone()).await {
-        Ok(answer) if query.counts_all => {
-            let fields =
-                json!({"result": answer.value.count, "revision": query.revision.unwrap_or(answer.value.revision)});
-            (
-                CommandOutput::ok("scan", answer.value.count.to_string(), fields).answered_by(&answer),
-                answer.value.count == 0,
-            )
-        }
-        Ok(answer) => {
-            let mut output = listed(&answer.value, details).answered_by(&answer);
-            if has_options {
-                output.json = merged(output.json, json!({"revision": query.revision.unwrap_or(answer.value.revision)}));
-            }
-            (output, answer.value.records.is_empty())
-        }
-        Err(KvError::Store(StoreError::Compacted { .. })) if !has_options => {
-            return scan_without_revision(client, query.clone()).await;
-        }
-        Err(error) => return Err(error),
-    };
-    let Some(twin) = prefix.filter(|_| is_empty).and_then(twin) else { return Ok(output) };
-    let mut twins = RangeQuery::new(KeyRange::prefix(&twin.key()));
-    twins.limit = 0;
-    let has_twins = client.range(twins).await.is_ok_and(|page| page.value.more);
-    Ok(if has_twins { output.with_hint(&format!("there are keys that begin with {twin}: {TWINS}")) } else { output })
-}
-
-/// Each page has the newest data. This also works if the history is too short for a scan.
-async fn scan_without_revision(client: &mut KvClient, mut query: RangeQuery) -> CommandResult {
-    let mut all = RangePage::default();
-    loop {
-        let mut newest = query.clone();
-        newest.revision = None;
-        let mut answer = client.range_slice(newest).await?;
-        if query.add_slice(std::mem::take(&mut answer.value), &mut all) {
-            return Ok(listed(&all, false).answered_by(&answer));
-        }
-    }
-}
-
-fn listed(RangePage { records, more, .. }: &RangePage, details: bool) -> CommandOutput {
-    let mut lines = Vec::new();
-    let mut result = Vec::<Json>::new();
-    let mut raw = Vec::new();
-    for KeyRecord { key, value, meta } in records {
-        let pair = Pair { key: key.clone(), value: value.clone() };
-        raw.extend(pair_lines(key, &value_bytes(value)));
-        let meta = details.then_some(meta);
-        lines.push(block_text::pair(&pair) + &meta.map(meta_text).unwrap_or_default());
-        let fields = [pair.key.to_string(), literal(&pair.value.0)].map(Json::from);
-        result.push(fields.into_iter().chain(meta.map(meta_json)).collect());
-    }
-    let note = match (more, lines.len()) {
-        (true, n) => Some(format!("scan: there are more keys than the limit of {n}. To list all, give no limit")),
-        (false, 0) => Some("scan: no keys found".into()),
-        (false, _) => None,
-    };
-    CommandOutput { note, ..CommandOutput::ok("scan", lines.join("\n"), json!({"result": result, "more": more})) }
-        .with_raw(RawOutput::Bytes(raw))
-}
-
 /// Like `cas`, it fails if its conditions prevent it from doing anything.
 pub(super) async fn transaction(
     client: &mut KvClient,
@@ -192,7 +119,7 @@ pub(super) async fn hint(client: &mut KvClient, key: &Literal) -> Option<String>
 }
 
 /// The bytes with the text of a string, and the reverse.
-fn twin(key: &Literal) -> Option<Literal> {
+pub(super) fn twin(key: &Literal) -> Option<Literal> {
     match key {
         Literal::Str(text) => Some(Literal::Bytes(text.as_bytes().into())),
         Literal::Bytes(bytes) => String::from_utf8(bytes.clone()).ok().map(Literal::Str),
@@ -213,7 +140,7 @@ fn deleted_text(count: u64) -> String {
     format!("deleted {count} {}", if count == 1 { "key" } else { "keys" })
 }
 
-fn meta_text(RecordMeta { create_revision, mod_revision, version, lifetime }: &RecordMeta) -> String {
+pub(super) fn meta_text(RecordMeta { create_revision, mod_revision, version, lifetime }: &RecordMeta) -> String {
     let lifetime = match lifetime {
         Lifetime::Permanent => String::new(),
         Lifetime::Lease(id) => format!(", lease {id}"),

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use raft_kv::literal::Literal;
 use raft_kv::store::{EventDetail, KeyEvent, KeyRange, StoreError, StoreStatus};
-use raft_net_kv::{KeyHistory, KeyWatch, KvClient, KvError};
+use raft_net_kv::{KeyWatch, KvClient, KvError};
 use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
 use super::keys::{acknowledged, hint, meta_json, with_hint};
-use super::{CommandOutput, CommandResult, Console, Exit, RawOutput, merged};
+use super::{CommandOutput, CommandResult, Console, Exit, Listing, merged};
 use crate::client::{ClientOutputFormat, raw};
 use crate::common::block_text::literal;
 use crate::common::signals::interruptible;
@@ -64,8 +64,7 @@ async fn print_events(watch: &mut KeyWatch, mut limit: u64, format: ClientOutput
                 ClientOutputFormat::Json => {
                     format!("{}\n", merged(json!({"command": "watch", "ok": true}), event_json(event))).into_bytes()
                 }
-                ClientOutputFormat::Repr => format!("{}\n", event_text(event)).into_bytes(),
-                ClientOutputFormat::Raw => raw::event_lines(event),
+                _ => event_item(event, format),
             };
             let is_printed = print_bytes(&revision.iter().flat_map(lines).collect::<Vec<_>>());
             limit = limit.saturating_sub(revision.len() as u64);
@@ -76,18 +75,18 @@ async fn print_events(watch: &mut KeyWatch, mut limit: u64, format: ClientOutput
     }
 }
 
-pub(super) async fn key_history(client: &mut KvClient, key: &Literal) -> CommandResult {
-    let KeyHistory { events, complete_since, .. } = client.history(&key.key()).await?;
-    let text = events.iter().map(event_text).collect::<Vec<_>>().join("\n");
-    let fields = json!({"result": events.iter().map(event_json).collect::<Vec<_>>(), "complete_since": complete_since});
-    let note = match (complete_since, events.is_empty()) {
+pub(super) async fn key_history(client: &mut KvClient, key: &Literal, format: ClientOutputFormat) -> CommandResult {
+    let page = |events: Vec<KeyEvent>| Listing::page(events.iter().map(|event| event_item(event, format)));
+    let (pages, complete_since) = client.history_pages(&key.key(), page).await?;
+    let listing = Listing { pages };
+    let is_empty = listing.is_empty();
+    let note = match (complete_since, is_empty) {
         (2.., _) => Some(format!("history: the changes before revision {complete_since} have been compacted")),
         (_, true) => Some("history: this key has never existed".into()),
         (_, false) => None,
     };
-    let raw = RawOutput::Bytes(events.iter().flat_map(raw::event_lines).collect());
-    let output = CommandOutput { note, raw, ..CommandOutput::ok("history", text, fields) };
-    Ok(if events.is_empty() { with_hint(client, key, output).await } else { output })
+    let output = CommandOutput { note, ..listing.into_output("history", json!({"complete_since": complete_since})) };
+    Ok(if is_empty { with_hint(client, key, output).await } else { output })
 }
 
 pub(super) async fn summary(client: &mut KvClient) -> CommandResult {
@@ -106,6 +105,15 @@ pub(super) async fn compact(client: &mut KvClient, revision: u64) -> CommandResu
             Ok(CommandOutput::ok("compact", result.into(), json!({"result": result})))
         }
         answer => Ok(acknowledged("compact", "success", &answer?, json!({}))),
+    }
+}
+
+/// Formats an event as an item of a [`Listing`].
+fn event_item(event: &KeyEvent, format: ClientOutputFormat) -> Vec<u8> {
+    match format {
+        ClientOutputFormat::Json => Listing::json_item(&event_json(event)),
+        ClientOutputFormat::Repr => format!("{}\n", event_text(event)).into_bytes(),
+        ClientOutputFormat::Raw => raw::event_lines(event),
     }
 }
 

@@ -7,6 +7,7 @@ use serde_json::json;
 use super::keys::acknowledged;
 use super::{CommandOutput, CommandResult};
 use crate::client::command::UserCommand;
+use crate::common::escape::name_text;
 
 pub(super) async fn run(client: &mut KvClient, name: &str, command: &UserCommand) -> CommandResult {
     let line = |text: &str| CommandOutput::ok(name, text.into(), json!({"result": text}));
@@ -20,7 +21,10 @@ pub(super) async fn run(client: &mut KvClient, name: &str, command: &UserCommand
         }
         UserCommand::Query(query) => match client.users(query.clone()).await?.value {
             UserReply::Status { is_enabled, .. } => line(if is_enabled { "enabled" } else { "disabled" }),
-            UserReply::Names(names) => lines(names),
+            UserReply::Names(names) => {
+                let text = names.iter().map(|name| name_text(name)).collect::<Vec<_>>().join("\n");
+                CommandOutput { text, ..lines(names) }
+            }
             UserReply::Permissions(permissions) => lines(permissions.iter().map(ToString::to_string).collect()),
         },
     })

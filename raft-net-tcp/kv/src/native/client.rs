@@ -11,8 +11,8 @@ use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::internals::DataSummary;
 use raft_kv::store::{
-    Expiry, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply, RangePage,
-    RangeQuery, StoreStatus, Value,
+    Expiry, Key, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
+    RangePage, RangeQuery, StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
@@ -142,24 +142,30 @@ impl KvClient {
     }
 
     /// Reads records, with their revisions. A large range takes several requests, which all read the same revision.
-    pub async fn range(&mut self, mut query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
+    pub async fn range(&mut self, query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
+        self.range_with(query, |_| {}).await
+    }
+
+    /// Like [`range`](Self::range), but calls `take` after each request with the records so far. If the query is in the
+    /// order of the keys, `take` may remove records, so that they need not all be in memory at once.
+    #[doc(hidden)]
+    pub async fn range_with(
+        &mut self,
+        mut query: RangeQuery,
+        mut take: impl FnMut(&mut Vec<KeyRecord>),
+    ) -> Result<ClientResponse<RangePage>, KvError> {
         let mut all = RangePage::default();
         loop {
-            let mut response = self.range_slice(query.clone()).await?;
+            let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
+            let mut response = self.query(&KvQuery::Range(query.clone().into()), found).await?;
             // This also moves `query` on to the next slice.
             let is_complete = query.add_slice(std::mem::take(&mut response.value), &mut all);
+            take(&mut all.records);
             if is_complete {
                 response.value = all;
                 return Ok(response);
             }
         }
-    }
-
-    /// Reads the first slice of a range, with one request. [`RangeQuery::add_slice`] continues it.
-    #[doc(hidden)]
-    pub async fn range_slice(&mut self, query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
-        let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
-        self.query(&KvQuery::Range(query.into()), found).await
     }
 
     /// Returns the revision of the store, and the size of its history.

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_kv::store::{
-    KeyRange, KvQuery, Lease, LeaseId, LeasePage, Operation, OperationOutcome, PAGE_ITEMS_MAX, QueryReply, StoreError,
+    KeyRange, KeyRecord, KvQuery, Lease, LeaseId, LeasePage, Lifetime, Operation, OperationOutcome, PAGE_ITEMS_MAX,
+    QueryReply, RangeQuery, StoreError,
 };
 use raft_net_tcp::ClientResponse;
 use tokio::sync::watch;
@@ -63,22 +64,33 @@ impl KvClient {
         Ok(KeptLease { id: lease.id, valid_until, task })
     }
 
-    /// Returns a lease with all its canonical keys.
+    /// Returns a lease with all the canonical keys that it has at one revision.
+    ///
+    /// Thousands of keys take several requests. If the store changes between them, this searches all keys of the store
+    /// instead, which needs the permission to read them.
     pub async fn lease(&mut self, id: LeaseId) -> Result<(Lease, Vec<Bytes>), KvError> {
+        let (lease, first_keys, more) = self.lease_page(id, None).await?;
+        if !more {
+            return Ok((lease, first_keys));
+        }
+
+        // Each page shows the newest state, so the pages only fit together while the revision stays the same.
+        let revision = self.store_status().await?.value.revision;
         let mut all: Vec<Bytes> = Vec::new();
         loop {
-            // Each page begins just after the last key of the previous one.
-            let keys_from = all.last().map_or(Some(Bytes::new()), |last| KeyRange::key(last).end);
-            let found = |reply| if let QueryReply::Lease(page) = reply { Some(*page) } else { None };
-            let LeasePage { lease, keys, more } = self.query(&KvQuery::Lease { id, keys_from }, found).await?.value;
+            let (lease, keys, more) = self.lease_page(id, all.last()).await?;
             all.extend(keys);
+            if self.store_status().await?.value.revision != revision {
+                return Ok((lease, self.search_keys_of(id).await?));
+            }
             if !more {
-                return Ok((lease.ok_or(StoreError::LeaseNotFound(id))?, all));
+                return Ok((lease, all));
             }
         }
     }
 
-    /// Returns all leases, in the order of their ids.
+    /// Returns all leases, in the order of their ids. Leases have no revisions, so one that begins or ends during the
+    /// call may or may not be listed.
     pub async fn leases(&mut self) -> Result<Vec<Lease>, KvError> {
         let mut all: Vec<Lease> = Vec::new();
         loop {
@@ -92,6 +104,25 @@ impl KvClient {
                 return Ok(all);
             }
         }
+    }
+
+    /// Returns a lease, a page of its keys that follow the key `after`, and whether there are more.
+    async fn lease_page(&mut self, id: LeaseId, after: Option<&Bytes>) -> Result<(Lease, Vec<Bytes>, bool), KvError> {
+        let keys_from = after.map_or(Some(Bytes::new()), |last| KeyRange::key(last).end);
+        let found = |reply| if let QueryReply::Lease(page) = reply { Some(*page) } else { None };
+        let LeasePage { lease, keys, more } = self.query(&KvQuery::Lease { id, keys_from }, found).await?.value;
+        Ok((lease.ok_or(StoreError::LeaseNotFound(id))?, keys, more))
+    }
+
+    /// Finds the keys of a lease among all keys of one revision.
+    async fn search_keys_of(&mut self, id: LeaseId) -> Result<Vec<Bytes>, KvError> {
+        let mut query = RangeQuery::new(KeyRange::ALL);
+        query.keys_only = true;
+        let keep_attached = |records: &mut Vec<KeyRecord>| records.retain(|it| it.meta.lifetime == Lifetime::Lease(id));
+        let records = self.range_with(query, keep_attached).await?.value.records;
+        // The lease may have ended before that revision, which would otherwise look like a lease without keys.
+        self.lease_page(id, None).await?;
+        Ok(records.into_iter().map(|record| record.key.canonical).collect())
     }
 
     /// The background task: renews the lease until it no longer exists, or revokes it once the [`KeptLease`] is

@@ -100,21 +100,46 @@ impl KvClient {
 
     /// Returns the changes of a canonical key that are still in the history.
     pub async fn history(&mut self, canonical: &[u8]) -> Result<KeyHistory, KvError> {
+        let (pages, complete_since) = self.history_pages(canonical, |events| events).await?;
+        Ok(KeyHistory { events: pages.into_iter().flatten().collect(), complete_since })
+    }
+
+    /// Like [`history`](Self::history), but keeps only the result of `convert` for each page of events. Also returns
+    /// [`KeyHistory::complete_since`].
+    #[doc(hidden)]
+    pub async fn history_pages<T>(
+        &mut self,
+        canonical: &[u8],
+        convert: impl Fn(Vec<KeyEvent>) -> T,
+    ) -> Result<(Vec<T>, u64), KvError> {
         let keys = KeyRange::key(canonical);
         let current = self.range(RangeQuery::new(keys.clone())).await?.value;
         let mut cursor = self.cursor(keys, Some(1), EventDetail::PreviousValues).await?;
         cursor.request.waits = false;
 
-        let mut history = KeyHistory { events: Vec::new(), complete_since: 1 };
+        let mut pages = Vec::new();
+        let mut complete_since = 1;
         let mut margin = 0_u64;
         loop {
             match cursor.poll().await {
-                Ok(events) => history.events.extend(events),
+                Ok(mut events) => {
+                    // The last page may reach beyond the revision that was read at the start.
+                    events.retain(|event| event.revision <= current.revision);
+                    // Begin with the value that the key had before these events.
+                    if pages.is_empty() {
+                        let oldest = events.first().and_then(|first| first.previous.clone());
+                        events.splice(..0, oldest.map(event_of));
+                    }
+                    if !events.is_empty() {
+                        pages.push(convert(events));
+                    }
+                }
                 // The history no longer has our position, so begin again at its oldest revision. A busy store loses
                 // revisions all the time, and may overtake the watch again. So each attempt skips a larger margin.
                 Err(KvError::WatchBehind { oldest, .. }) => {
-                    history = KeyHistory { events: Vec::new(), complete_since: oldest.saturating_add(margin) };
-                    cursor.request.from = history.complete_since;
+                    pages.clear();
+                    complete_since = oldest.saturating_add(margin);
+                    cursor.request.from = complete_since;
                     cursor.request.skip = 0;
                     cursor.incomplete = Vec::new();
                     margin = margin.saturating_mul(4).max(16);
@@ -126,15 +151,11 @@ impl KvClient {
             }
         }
 
-        // The last page may reach beyond the revision that was read at the start.
-        history.events.retain(|event| event.revision <= current.revision);
-        // Begin with the value that the key had before these events. Without any event, that is its current value.
-        let oldest = match history.events.first() {
-            Some(first) => first.previous.clone(),
-            None => current.records.into_iter().next(),
-        };
-        history.events.splice(..0, oldest.map(event_of));
-        Ok(history)
+        // Without any event, the key has had its current value all along.
+        if pages.is_empty() {
+            pages.push(convert(current.records.into_iter().map(event_of).collect()));
+        }
+        Ok((pages, complete_since))
     }
 }
 
