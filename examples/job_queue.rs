@@ -27,8 +27,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
+use axum::extract::{Path, Request, State};
+use axum::http::{StatusCode, Uri, header};
+use axum::middleware::map_request;
 use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use clap::Parser;
@@ -203,6 +204,7 @@ async fn run(settings: Settings) -> Result<(), Cause> {
         .route("/jobs/{queue}/take", post(take))
         .route("/taken/{id}", delete(finish))
         .layer(Extension(Arc::new(Semaphore::new(TAKES_MAX))))
+        .layer(map_request(refuse_web_pages))
         .with_state(raft.clone())
         .merge(probes(&raft, recorder));
     let address = settings.http.unwrap_or_else(|| format!("127.0.0.1:{}", 7300 + id));
@@ -211,6 +213,11 @@ async fn run(settings: Settings) -> Result<(), Cause> {
     axum::serve(listener, routes).with_graceful_shutdown(run_until_signal(raft.clone())).await?;
     // This returns the cause if the server has stopped by itself.
     Ok(raft.shutdown().await?)
+}
+
+/// Refuses the requests that a browser sends for a web page. Any site can send them, even to the loopback address.
+async fn refuse_web_pages(request: Request) -> Result<Request, StatusCode> {
+    if request.headers().contains_key(header::ORIGIN) { Err(StatusCode::FORBIDDEN) } else { Ok(request) }
 }
 
 /// Returns once the server has stopped: after a signal, or by itself. A halted one keeps running, for its probes and a skip.

@@ -25,8 +25,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use axum::extract::{Path as UrlPath, State};
-use axum::http::StatusCode;
+use axum::extract::{Path as UrlPath, Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::map_request;
 use axum::{Json, Router, routing};
 use raft_net_tcp::{Cause, Database, Error, MetadataRow, OnDisk, Options, Raft};
 use rusqlite::backup::{Backup, StepResult};
@@ -69,9 +70,15 @@ async fn serve() -> Result<(), Cause> {
         .route("/execute", routing::post(execute))
         .route("/query", routing::post(query))
         .route("/members/{id}", routing::put(add_member))
+        .layer(map_request(refuse_web_pages))
         .with_state(raft);
     let listener = TcpListener::bind(format!("127.0.0.1:751{id}")).await?;
     Ok(axum::serve(listener, routes).await?)
+}
+
+/// Refuses the requests that a browser sends for a web page. Any site can send them, even to the loopback address.
+async fn refuse_web_pages(request: Request) -> Result<Request, StatusCode> {
+    if request.headers().contains_key(header::ORIGIN) { Err(StatusCode::FORBIDDEN) } else { Ok(request) }
 }
 
 /// Makes the existing database in `dir` the state of a new cluster.

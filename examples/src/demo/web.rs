@@ -117,7 +117,8 @@ fn router(page: WebPage) -> Router {
 fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let file = |kind, text: &'static str| {
         let content_type = format!("text/{kind}; charset=utf-8");
-        get(([(header::CONTENT_TYPE, content_type)], text))
+        // Another site could show the page in an invisible frame, and so make its visitors click the buttons.
+        get(([(header::CONTENT_TYPE, content_type), (header::X_FRAME_OPTIONS, "DENY".into())], text))
     };
     Router::new()
         .route("/", file("html", include_str!("web/live.html")))

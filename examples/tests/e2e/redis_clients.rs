@@ -278,6 +278,8 @@ fn n2_invalid_input_closes_only_its_own_connection() {
         ("set k v\r\n*1\r\n:1\r\nPING\r\n", "+OK\r\n-ERR Protocol error: expected '$', got ':'\r\n"),
         ("get k\r\n*3x\r\n", "$1\r\nv\r\n-ERR Protocol error: invalid multibulk length\r\n"),
         ("POST / HTTP/1.1\r\nHost: x\r\n\r\nset k w\r\n", ""),
+        ("SET /k HTTP/1.1\r\nHost: x\r\n\r\n", ""),
+        ("get /k\r\nquit\r\n", "$-1\r\n+OK\r\n"),
         ("get 'k\r\nset k w\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"),
         ("nope\r\nget k\r\nquit\r\n", "-ERR unknown command 'nope', with args beginning with: \r\n$1\r\nv\r\n+OK\r\n"),
     ] {

@@ -148,6 +148,8 @@ fn other_web_sites_cannot_use_the_page() {
     let demo = Demo::start(3);
     let (status, _) = demo.act("http://example.com", &json!({"do": "stop", "server": 1}));
     assert_eq!(status, "HTTP/1.1 403 Forbidden");
+    let page = http(demo.port, "GET /", "", "").and_then(read_to_string).unwrap();
+    assert!(page.contains("x-frame-options: DENY\r\n"), "no other site may show the page in a frame");
 }
 
 #[test]

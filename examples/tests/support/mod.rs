@@ -478,9 +478,10 @@ pub fn http(port: u16, request: &str, origin: &str, body: &str) -> std::io::Resu
     Ok(stream)
 }
 
-/// The text that [`http`] sends.
+/// The text that [`http`] sends. With an `origin`, it's the request of a web page.
 pub fn http_request(port: u16, request: &str, origin: &str, body: &str) -> String {
-    let head = format!("{request} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nOrigin: {origin}\r\nConnection: close\r\n");
+    let origin = if origin.is_empty() { String::new() } else { format!("Origin: {origin}\r\n") };
+    let head = format!("{request} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n{origin}Connection: close\r\n");
     format!("{head}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 

@@ -130,10 +130,16 @@ impl Handler {
     /// the gateway.
     async fn handle(&self, method: &str, options: CallOptions, mut call: Call) {
         let start = Instant::now();
+        let served = async {
+            if options.is_from_web_page {
+                Box::pin(self.admit_web_page()).await?;
+            }
+            self.route(method, &mut call).await
+        };
         let result = tokio::select! {
             biased;
             () = self.server().cluster.leader_lost(), if options.needs_leader => Err(error::no_leader()),
-            result = self.route(method, &mut call) => result,
+            result = served => result,
             expired = options.expired() => Err(expired),
         };
 

@@ -17,6 +17,8 @@ fn it_survives_the_loss_of_a_server() {
     for port in 7301..=7303 {
         assert_eq!(jobs(port), "[]");
     }
+    let from_web_page = http(7301, "POST /jobs/video", "http://site.example", "spam").unwrap();
+    assert!(std::io::read_to_string(from_web_page).unwrap().starts_with("HTTP/1.1 403"));
     assert_eq!(request(7301, "POST /jobs/video", "cut").unwrap(), cut);
     assert_eq!(request(7302, "POST /jobs/video", "encode").unwrap(), encode);
     servers[0].child.kill().unwrap();

@@ -10,7 +10,7 @@ use crate::support::{http, http_request};
 
 /// Returns the status, and the messages of the chunked body.
 fn request(cluster: &EtcdCluster, request: &str, body: &Value) -> (u16, impl Iterator<Item = Value> + use<>) {
-    let stream = http(cluster.port(1), request, "null", &body.to_string()).unwrap();
+    let stream = http(cluster.port(1), request, "", &body.to_string()).unwrap();
     stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
     let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
     let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
@@ -77,7 +77,7 @@ fn p8_abandoned_writes_neither_block_the_cluster_nor_delay_a_renewal() {
     ]});
     // A server that applies such Txns accepts connections slowly, and would work through the flood while it still arrives. So each
     // request lacks its last byte until the server has accepted a later connection.
-    let text = http_request(cluster.port(1), "POST /v3/kv/txn", "null", &txn.to_string());
+    let text = http_request(cluster.port(1), "POST /v3/kv/txn", "", &txn.to_string());
     let (beginning, last_byte) = text.as_bytes().split_at(text.len() - 1);
     let begin = |_| {
         let mut stream = TcpStream::connect(("127.0.0.1", cluster.port(1))).unwrap();

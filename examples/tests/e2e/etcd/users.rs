@@ -210,6 +210,41 @@ async fn n14_unauthenticated_clients_with_open_streams_lock_out_no_user() {
     log_in(&cluster, 1, "root").await.put("k", "2").await;
 }
 
+#[tokio::test]
+async fn a_call_from_a_web_page_needs_a_valid_token() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let mut etcd = cluster.connect(1).await;
+    etcd.put("own", "v").await;
+    let status = |request: &str, headers: &str| {
+        let body = r#"{"key": "b3du"}"#;
+        let head = format!("Host: site.example\r\n{headers}Connection: close\r\nContent-Length: {}", body.len());
+        let mut socket = TcpStream::connect(("127.0.0.1", cluster.port(1))).unwrap();
+        socket.write_all(format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).unwrap();
+        std::io::read_to_string(socket).unwrap().split(' ').nth(1).unwrap().parse::<u16>().unwrap()
+    };
+    let page = "Origin: http://site.example\r\n";
+    let with_token = |token: &str| format!("{page}Authorization: {token}\r\n");
+    let forged = with_token(&format!("{}726f6f74", "0".repeat(32)));
+
+    // While users are off, no token is valid.
+    for headers in [page, "Origin: null\r\n", &forged] {
+        for path in ROUTES.iter().flat_map(|route| route.json_paths) {
+            assert_eq!(status(&format!("POST /v3/{path}"), headers), 403, "{path} {headers}");
+        }
+    }
+    assert_eq!(etcd.range(prefix("own")).await.kvs.len(), 1);
+    assert_eq!(status("POST /v3/kv/range", ""), 200, "a proxy may use any host");
+    assert_eq!(["GET /livez", "GET /metrics"].map(|probe| status(probe, page)), [200; 2]);
+    let mut in_grpc = etcd.0.clone();
+    in_grpc.metadata.insert("origin", "null".parse().unwrap());
+    assert!(failure(in_grpc.call::<()>(PUT, &put("own", "w")).await).starts_with("PermissionDenied"));
+
+    cluster.servers.enable_users(&[("ann", Access::ReadWrite, "own")]);
+    etcd.0.log_in("ann", PASSWORD).await.unwrap();
+    let valid = with_token(etcd.0.metadata.get("token").unwrap().to_str().unwrap());
+    assert_eq!([page, &forged, &valid].map(|headers| status("POST /v3/kv/range", headers)), [403, 403, 200]);
+}
+
 async fn start(count: u16) -> EtcdCluster {
     let cluster = EtcdCluster::start(count, &[]);
     let etcd = cluster.connect(1).await;

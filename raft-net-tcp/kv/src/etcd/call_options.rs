@@ -5,16 +5,18 @@
 use std::future::pending;
 use std::time::Duration;
 
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, ORIGIN};
 use http::{HeaderMap, HeaderName};
 use tokio::time::sleep;
 use tonic::Status;
 
-/// The conditions under which a call fails instead of waiting longer.
+/// The conditions under which a call is refused, or fails instead of waiting longer.
 #[derive(Clone, Copy)]
 pub(super) struct CallOptions {
     /// Whether the call fails once this server has had no leader for a while.
     pub(super) needs_leader: bool,
+    /// Whether a browser has sent the call on behalf of a web page, which it marks with the header `Origin`.
+    pub(super) is_from_web_page: bool,
     /// The time until the deadline of the client.
     timeout: Option<Duration>,
 }
@@ -25,6 +27,7 @@ impl CallOptions {
     pub(super) fn new(headers: &HeaderMap, has_leader: HeaderName) -> Self {
         Self {
             needs_leader: headers.get(has_leader).is_some_and(|value| value == "true"),
+            is_from_web_page: headers.contains_key(ORIGIN),
             timeout: headers.get(GRPC_TIMEOUT).and_then(|value| parse_timeout(value.as_bytes())),
         }
     }

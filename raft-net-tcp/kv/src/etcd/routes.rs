@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::call::Call;
 use super::{Handler, error};
-use crate::local::Consistency;
+use crate::local::{Consistency, LocalError};
 
 /// A call of etcd's API.
 #[derive(Debug)]
@@ -137,6 +137,19 @@ impl Handler {
         let lacks_user = Box::pin(self.store.is_unauthenticated()).await;
         if !lacks_user {
             connection.count_as_client();
+        }
+    }
+
+    /// Fails unless this call from a web page has a valid token.
+    ///
+    /// Any site can make a browser send calls to any address, also to the loopback one, and the browser may add its
+    /// client certificate by itself. Only a token shows that the page was meant to have access.
+    pub(super) async fn admit_web_page(&self) -> Result<(), Status> {
+        match self.store.check_token().await {
+            Err(LocalError::Store(_)) => Err(Status::permission_denied(
+                "a call with an Origin header needs a valid token, because any web page could have sent it",
+            )),
+            checked => Ok(checked?),
         }
     }
 

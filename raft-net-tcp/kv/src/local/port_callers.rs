@@ -29,6 +29,21 @@ impl LocalStore {
         self.read(Consistency::Local, is_denied).await.unwrap_or(false)
     }
 
+    /// Checks that the caller has presented a valid token. While users are off, no token is valid.
+    #[cfg(feature = "etcd")]
+    pub(crate) async fn check_token(&self) -> Result<(), super::LocalError> {
+        use raft_kv::users::UserError;
+
+        if !matches!(*self.caller, Caller::LoggedIn { .. } | Caller::Exposed { verifier: Some(_), .. }) {
+            return Err(UserError::NoUser.into());
+        }
+        let check = |store: &KvMachine| {
+            let users = store.users();
+            if users.is_enabled() { users.authorize(&self.caller, Right::User) } else { Err(UserError::NotEnabled) }
+        };
+        self.read_checked(Consistency::Local, check).await
+    }
+
     /// Checks that the caller has this right.
     #[cfg(feature = "etcd")]
     pub(crate) async fn authorize(&self, right: Right<'_>, consistency: Consistency) -> Result<(), super::LocalError> {

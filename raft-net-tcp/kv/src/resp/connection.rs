@@ -302,7 +302,7 @@ impl RedisConnection {
         let is_quit = matches!(command, Ok(RedisCommand::Server(spec, _)) if spec.is_quit());
         match command {
             // The body of an HTTP request from a malicious web page must not be executed as commands.
-            Ok(RedisCommand::Http) => return self.close().await,
+            Ok(RedisCommand::Http) | Err(ProtocolError::Http) => return self.close().await,
             Ok(RedisCommand::Transaction(command)) => Box::pin(self.control_transaction(command)).await,
             // Between `MULTI` and `EXEC`, commands are only queued. As in Redis, `QUIT` takes effect at once.
             Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),

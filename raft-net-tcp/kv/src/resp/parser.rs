@@ -81,6 +81,8 @@ pub(crate) enum ProtocolError {
     BulkLength,
     #[error("Protocol error: expected CRLF after a bulk string")]
     BulkEnd,
+    #[error("Protocol error: this port does not speak HTTP")]
+    Http,
 }
 
 /// How far the parser got with the command at the start of the input.
@@ -264,6 +266,10 @@ impl RespParser {
         // `self.at` is now at the line feed, or past the input if there is none yet.
         let Some(line) = self.bytes.get(..=self.at) else { return Ok(Parsed::Incomplete) };
 
+        // A web page can choose the method of its request, and `DEL /key HTTP/1.1` would be a valid command.
+        if is_http_request(line) {
+            return Err(ProtocolError::Http);
+        }
         let words = inline::words(line).ok_or(ProtocolError::Quotes)?;
         if words.len() > WORDS_MAX {
             self.skip_line(SizeLimit::Words);
@@ -279,6 +285,12 @@ impl RespParser {
         let name = name.take_while(u8::is_ascii_alphabetic).take(NAME_BYTES_MAX).collect();
         self.skipping = Some((SkippedCommand { name, limit }, Rest::Line));
     }
+}
+
+/// Whether `line` is the first line of an HTTP request, as a browser sends it.
+fn is_http_request(line: &[u8]) -> bool {
+    let mut parts = line.split(|byte| *byte == b' ').skip(1);
+    matches!((parts.next(), parts.next()), (Some([b'/', ..]), Some(b"HTTP/1.1\r\n")))
 }
 
 /// Copies words out of the parser's buffer, for a command that keeps them.
