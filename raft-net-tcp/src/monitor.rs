@@ -99,7 +99,7 @@ impl Monitor {
         drop(timeout(CATCH_UP_TIME, self.inbox.status().wait_for(is_settled)).await);
 
         match self.status().await.map_err(reason)? {
-            Status { fault: Some(fault), .. } => Err(fault.to_string()),
+            Status { fault: Some(fault), .. } => Err(fault.redacted().to_string()),
             Status { readiness: Readiness::Ready, .. } => Ok(()),
             Status { readiness, .. } => Err(readiness.to_string()),
         }
@@ -157,8 +157,9 @@ impl fmt::Debug for Monitor {
     }
 }
 
+/// Probes need no authentication, so their responses must not quote users' data.
 fn reason(error: Error) -> String {
-    error.to_string()
+    error.redacted_message()
 }
 
 /// Adds the gauge by which the alerts notice a restart, unless the program has it already.

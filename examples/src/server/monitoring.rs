@@ -77,7 +77,7 @@ async fn status(server: State<Server>) -> Result<ServerStatus, (StatusCode, Stri
     if server.raft.status().borrow().is_none() {
         return Err(unavailable(Rejection::Recovering));
     }
-    server.status().await.map_err(unavailable)
+    server.status().await.map_err(|error| unavailable(error.redacted_message()))
 }
 
 fn unavailable(reason: impl std::fmt::Display) -> (StatusCode, String) {

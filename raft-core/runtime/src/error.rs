@@ -38,6 +38,22 @@ pub enum Error {
 }
 
 impl Error {
+    /// Describes this error without any text from the application, for a client that may not see users' data.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn redacted_message(&self) -> String {
+        match self {
+            Self::Stopped(ServerError::Halted(fault)) => {
+                Self::Stopped(ServerError::Halted(fault.clone().redacted())).to_string()
+            }
+            // The cause may quote a snapshot, an entry or the initial state.
+            Self::Stopped(ServerError::Start(_) | ServerError::InitialState(_)) => {
+                "the server could not start; nothing was done".into()
+            }
+            error => error.to_string(),
+        }
+    }
+
     /// Whether to send the request again after a pause: it had no effect, never will, and may succeed later.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {

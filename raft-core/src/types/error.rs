@@ -21,8 +21,10 @@ use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::version::Versions;
 use crate::types::{LineageId, LogIndex, NodeId};
 
+mod application_text;
 mod refusal;
 
+pub(crate) use application_text::printable;
 pub use refusal::Refusal;
 
 /// An invalid [`Config`](crate::Config).
@@ -476,7 +478,7 @@ pub struct DecodeError {
 impl DecodeError {
     /// Creates the error from its reason.
     pub fn new(what: impl ToString) -> Self {
-        Self { what: what.to_string() }
+        Self { what: printable(&what.to_string()) }
     }
 }
 
@@ -492,7 +494,7 @@ pub struct RestoreError {
 impl RestoreError {
     /// Creates the error from its reason.
     pub fn new(what: impl ToString) -> Self {
-        Self { what: what.to_string() }
+        Self { what: printable(&what.to_string()) }
     }
 }
 
@@ -508,6 +510,6 @@ pub struct DatabaseError {
 impl DatabaseError {
     /// Creates the error from its reason.
     pub fn new(what: impl ToString) -> Self {
-        Self { what: what.to_string() }
+        Self { what: printable(&what.to_string()) }
     }
 }

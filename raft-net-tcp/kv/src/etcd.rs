@@ -176,7 +176,7 @@ impl Handler {
     async fn while_available(&self, stream: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
         tokio::select! {
             biased;
-            error = self.server().store.inbox.unavailable() => Err(Status::unavailable(error.to_string())),
+            error = self.server().store.inbox.unavailable() => Err(Status::unavailable(error.redacted_message())),
             result = stream => result.map_err(error::resumable),
         }
     }

@@ -68,7 +68,7 @@ pub(crate) enum Consistency {
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum LocalError {
     /// The server has not completed the request, for example because there is no leader.
-    #[error(transparent)]
+    #[error("{}", .0.redacted_message())]
     Server(#[from] Error),
     /// The store has rejected the request, for example because the caller lacks a permission.
     #[error(transparent)]

@@ -82,7 +82,7 @@ impl StoreMonitor {
     async fn metrics(&self) -> Response<String> {
         let own = match timeout(STATUS_WAIT, self.metrics_of_store()).await {
             Ok(Ok(text)) => text,
-            Ok(Err(error)) => return unavailable(Response::new(format!("{error}\n"))),
+            Ok(Err(error)) => return unavailable(Response::new(error.redacted_message() + "\n")),
             Err(_) => return unavailable(Response::new("the server does not respond\n".into())),
         };
         let recorded = self.recorded.clone();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raft_core::error::Fault;
 use raft_core::status::Status;
 use raft_core::{LogIndex, Term};
 use raft_kv::BlockLog;
@@ -69,7 +70,8 @@ impl TcpState {
             snapshot_progress: status.snapshot_progress,
             version: status.version,
             upgrade: status.upgrade,
-            fault: status.fault,
+            // Every client may ask for the status, even before it has logged in.
+            fault: status.fault.map(Fault::redacted),
             silence,
             election_timeout,
             votes,

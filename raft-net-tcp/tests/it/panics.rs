@@ -7,7 +7,7 @@ use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, NodeId, StateMachine};
 use raft_net_tcp::internals::handshake::Role;
-use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, Tcp, TcpOptions};
+use raft_net_tcp::{Client, ClientError, Monitor, Raft, RaftOptions, Raw, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -24,7 +24,7 @@ static BLOCKED: Barrier = Barrier::new(2);
 impl StateMachine for Faulty {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
         if command == b"panic" {
-            panic!("a bug in the state machine")
+            panic!("a bug in the state machine\nat card 4111")
         }
         if command == b"slow" {
             std::thread::sleep(Duration::from_millis(50));
@@ -72,6 +72,26 @@ async fn p5_a_panic_of_the_state_machine_ends_the_server_with_an_error() {
     let (remote, embedded) = tokio::join!(client.submit(b"panic"), raft.write(b"panic".into()));
     assert!(remote.is_err() && embedded.is_err());
     assert!(raft.stopped().await.panicked_step().is_some());
+}
+
+#[tokio::test]
+async fn the_message_of_a_panic_is_one_line_that_only_the_log_and_the_handle_show() {
+    let log = Log::default();
+    let (raft, mut client) = faulty_server(&log).await;
+    raft.write(b"panic".into()).await.unwrap_err();
+    let cause = raft.stopped().await;
+    let message = r"a bug in the state machine\nat card 4111";
+    assert!(cause.to_string().contains(message), "{cause}");
+    log.wait_for(message).await;
+
+    let step = cause.panicked_step().unwrap();
+    let redacted = format!("(step {step}): see the server's log");
+    let probe = Monitor::new(&raft).respond("/readyz").await.into_body();
+    let status = client.status(NodeId(1)).await.unwrap().fault.unwrap().to_string();
+    let refusal = raft.read_local(|_| ()).await.unwrap_err().redacted_message();
+    for text in [probe, status, refusal] {
+        assert!(text.contains(&redacted) && !text.contains("4111"), "{text}");
+    }
 }
 
 #[tokio::test]

@@ -208,7 +208,8 @@ pub(super) fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     const CHARS_MAX: usize = 1000;
     std::panic::catch_unwind(core::panic::AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        text.unwrap_or("no message").chars().take(CHARS_MAX).collect()
+        let start: String = text.unwrap_or("no message").chars().take(CHARS_MAX).collect();
+        crate::types::error::printable(&start)
     })
 }
 

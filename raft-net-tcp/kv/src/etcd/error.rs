@@ -25,7 +25,7 @@ impl From<LocalError> for Status {
             LocalError::Server(Error::NotApplied(Rejection::Timeout)) => no_leader(),
             LocalError::Server(Error::NotApplied(Rejection::Refused(refusal))) => of_refusal(&refusal),
             LocalError::Server(Error::NotApplied(Rejection::Invalid { what })) => Self::invalid_argument(what),
-            LocalError::Server(error) => Self::unavailable(error.to_string()),
+            LocalError::Server(error) => Self::unavailable(error.redacted_message()),
         }
     }
 }
