@@ -4,6 +4,7 @@
 pub use crate::host::{Activity, Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
 pub use crate::node::extensions::founding::StalledFounding;
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
+pub use crate::replica::apply::backup::BackupReceiver;
 pub use crate::replica::apply::decoding::check_entry;
 pub use crate::replica::apply::import::Import;
 pub use crate::replica::apply::replay::Replay;

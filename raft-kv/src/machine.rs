@@ -231,7 +231,12 @@ impl StateMachine for KvMachine {
 
     /// Freezes the state, so that another thread can write it. Equal states have equal snapshots.
     fn snapshot(&self) -> FrozenState {
-        snapshot::freeze(self)
+        snapshot::freeze(&self.store, &self.store.history, StateHeader::of(&self.store), self.digest())
+    }
+
+    /// Freezes the state without its history.
+    fn backup(&self) -> Option<(Digest, FrozenState)> {
+        Some(snapshot::freeze_without_history(&self.store))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

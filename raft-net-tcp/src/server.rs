@@ -41,6 +41,7 @@ mod accepted_socket;
 mod address_checks;
 mod anonymous;
 mod backlog;
+mod certificate_check;
 mod changes;
 mod clients;
 mod connection;
@@ -168,9 +169,7 @@ impl Tcp {
         let address = *self.0.address.get_or_init(|| listener.address);
         let cluster = ClusterId::from_name(&options.cluster).0;
         let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
-        if let Some(tls) = self.0.options.tls.clone() {
-            host.set_restart_check(move || if tls.has_expired() { Err(EXPIRED.into()) } else { Ok(()) });
-        }
+        certificate_check::install(&host, self.0.options.tls.clone(), &policy);
         let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
 
         let groups = endpoint.host.groups();
@@ -314,6 +313,3 @@ fn malformed(error: impl std::fmt::Display) -> CloseReason {
 
 /// The metric that counts the connections of clients and operators together.
 const CLIENTS_GAUGE: &str = "raft_network_client_connections";
-
-/// Why a server must not be stopped, although the cluster would continue without it.
-const EXPIRED: &str = "its certificate has expired, so it could not return: replace its files first";

@@ -60,7 +60,7 @@ fn d16_a_backup_without_its_last_blocks_is_not_restored() {
     let next_frame = || rest.split_off(..8 + u32::from_le_bytes(*rest.first_chunk()?) as usize);
     let frames: Vec<&[u8]> = std::iter::from_fn(next_frame).collect();
     fs::write(&backup, [frames[0], frames[1], frames[frames.len() - 1]].concat()).unwrap();
-    restore(&cluster, &backup).code(1).logs("not a complete backup: its last block is");
+    restore(&cluster, &backup).code(1).logs("not a complete backup: the end of its snapshot is missing");
     assert!(!cluster.server_dir(1).exists());
     verify(&backup).code(1).logs("not a complete backup");
 }
@@ -82,6 +82,34 @@ fn d16_a_backup_has_the_hash_of_its_cluster_before_and_after_a_restore() {
     assert_eq!(data(&hash(&cluster)), data(&original));
     cluster.client(1, &["put", "1", "'newer'"]).ok();
     assert_ne!(data(&hash(&cluster)), data(&original));
+}
+
+#[test]
+fn a_backup_has_no_deleted_value_and_leaves_the_files_of_its_server_alone() {
+    let mut cluster = Cluster::start(1);
+    let script = "put 1 'gone from the snapshot'\nsnapshot\nput 2 'gone from the log'\nput 3 'kept'\n";
+    cluster.script(1, &[], script).code(0);
+    let snapshots = || names(&cluster.server_dir(1)).into_iter().filter(|name| name.starts_with("snapshot-"));
+    wait_until("the snapshot", || snapshots().count() == 1);
+    let before: Vec<_> = snapshots().collect();
+    // The session of this client keeps its reply, which has the value.
+    cluster.client(1, &["txn get 2; del 2"]).code(0).prints("gone from the log");
+    cluster.client(1, &["put 1 'new'"]).ok();
+
+    shell(&cluster, "client backup saved && client backup - > piped").code(0);
+    for name in ["saved", "piped"] {
+        let bytes = fs::read(cluster.dir.path().join(name)).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        assert!(text.contains("kept") && !text.contains("gone"), "{name}");
+    }
+    assert_eq!(snapshots().collect::<Vec<_>>(), before);
+    cluster.client(1, &["history 2"]).code(0).prints("gone from the log");
+
+    cluster.kill(1);
+    cluster.delete_files(1);
+    restore(&cluster, &cluster.dir.path().join("piped")).code(0);
+    cluster.start_server(1);
+    assert_eq!(cluster.client(1, &["get", "1"]).ok()["result"], "'new'");
 }
 
 #[test]
@@ -164,7 +192,8 @@ fn a_backup_on_standard_output_has_its_messages_on_standard_error() {
 fn d16_an_incomplete_backup_on_standard_output_is_an_error() {
     let cluster = Cluster::start(1);
     // This is more than a pipe and one response hold.
-    cluster.script(1, &[], &format!("put 1 '{}'\n", "x".repeat(1 << 20)).repeat(4)).code(0);
+    let script: String = (0..4).map(|key| format!("put {key} '{}'\n", "x".repeat(1 << 20))).collect();
+    cluster.script(1, &[], &script).code(0);
     shell(&cluster, "client backup - > /dev/full").code(1).logs("No space left");
     shell(&cluster, "client backup - 1< /dev/null").code(1).logs("Bad file descriptor");
     shell(&cluster, "set -o pipefail; client backup - | head -c 1 > cut").code(1).logs("Broken pipe");
@@ -337,8 +366,9 @@ fn d16_a_snapshot_that_the_state_machine_cannot_restore_creates_no_files() {
 
 #[test]
 fn d16_a_command_that_the_state_machine_cannot_decode_creates_no_files() {
-    let mut cluster = Cluster::storing(1, "1", "42");
-    let backup = back_up(&mut cluster);
+    let cluster = Cluster::new(1);
+    // Unlike a new backup of the store, this one has entries.
+    let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/0.4.0/store/backup");
     let result = restore_into(&cluster, &backup, OtherMachine { accepts_snapshots: true });
     assert!(matches!(result, Err(BackupError::OtherCommands(_))), "{result:?}");
     assert!(!cluster.server_dir(1).exists());

@@ -159,13 +159,18 @@ fn expire_and_renew_server_3(leader: &str, code: i32) {
     servers[2].wait_for_line(&["WARN", "the certificate of server 3 has expired at 2"]);
     let expired = status().code(code).prints("server 3: its certificate has expired at 2");
     assert!(!expired.stdout.contains("start or resume"), "{expired:?}");
-    assert!(client(&["stoppable", "3"]).error().contains("has expired"));
-    let probe = std::io::read_to_string(http(http_base_port + 3, "GET /stoppable", "", "").unwrap()).unwrap();
-    assert!(probe.starts_with("HTTP/1.1 503") && probe.contains("has expired"), "{probe}");
+    // Server 3 may lead by the time that another one returns, so none of them may be stopped.
+    for id in 1..=3 {
+        assert!(client(&["stoppable", &id.to_string()]).error().contains("has expired"), "server {id}");
+        let probe = std::io::read_to_string(http(http_base_port + id, "GET /stoppable", "", "").unwrap()).unwrap();
+        assert!(probe.starts_with("HTTP/1.1 503") && probe.contains("has expired"), "{probe}");
+    }
 
     issue("server-3", 2101);
     wait_until("a healthy cluster", || status().status.success());
-    wait_until("a stoppable server", || client(&["stoppable", "3"]).status.success());
+    for id in ["1", "2", "3"] {
+        wait_until("a stoppable server", || client(&["stoppable", id]).status.success());
+    }
 }
 
 /// To the side that checks it, a certificate from the future looks the same as a good one does under a clock that is

@@ -3,6 +3,7 @@
 //! This file copies these from a [`BackupSource`], which is a local server or a remote client. It first fixes the *end
 //! mark*: the entry that the backup must reach. It then copies the snapshot chunk by chunk, and the entries up to the
 //! mark. The server keeps running, and may replace its snapshot meanwhile. The copy to a file then begins again.
+//! A state machine may instead provide a fresh snapshot that needs no entries (`inbox/backup_snapshot.rs`).
 //!
 //! An incomplete backup must never pass for a complete one (fault D16). So the file gets its name only after it has
 //! been read back and verified, and a restore verifies it again before it opens the storage. `backup/file.rs` has the
@@ -42,11 +43,11 @@ pub trait BackupSource: Send + Sized + 'static {
     fn begin(&mut self) -> impl Future<Output = Result<(LogIndex, Option<Digest>), BackupError>>;
 
     /// Begins the attempt after [`begin`](Self::begin) has failed. Returns the last entry that a server without a
-    /// leader has applied, and its hash. `None` if there is a leader, or no such entry. The backup ends there, because
-    /// later entries could revoke the permission for it.
+    /// leader, or one that a panic blocks, has applied, and its hash. `None` if there is no such server or entry. The
+    /// backup ends there, because later entries could revoke the permission for it.
     fn begin_without_leader(&mut self) -> impl Future<Output = Option<(LogIndex, Option<Digest>)>>;
 
-    /// Returns a chunk of the installed snapshot, or `None` if there is no snapshot. It is empty and not `done` while
+    /// Returns a chunk of the server's snapshot, or `None` if there is no snapshot. It is empty and not `done` while
     /// the server still writes the snapshot.
     fn snapshot_chunk(&mut self, offset: u64) -> impl Future<Output = Result<Option<SnapshotChunk>, BackupError>>;
 

@@ -154,6 +154,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.revoke_reads(Refusal::Halted);
                 self.abort_cluster_requests();
                 self.end_dry_runs(|_| true);
+                self.backups.clear();
             }
             _ => {}
         }

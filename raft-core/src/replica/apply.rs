@@ -13,9 +13,11 @@
 //! | `digests.rs` | checks this server's state against the results in the log |
 //! | `panics.rs` | lets an operator skip a step in which the state machine panics |
 //! | `dry_run.rs` | tries the migrations before a version is activated |
+//! | `backup.rs` | captures a fresh state for a backup |
 //! | `replay.rs` | applies a log without a server |
 
 pub(crate) mod applier;
+pub(crate) mod backup;
 pub(crate) mod comparison;
 pub(crate) mod database;
 pub(crate) mod decoding;

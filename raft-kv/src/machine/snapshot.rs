@@ -16,14 +16,15 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::Digest;
 use raft_core::error::{RestoreError, SnapshotError};
 use raft_core::machine::{FrozenState, LogTime, SnapshotReader};
-use raft_core::{Digest, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::canonical_key::CanonicalKey;
+use super::count;
 use super::hash_sum::HashSum;
 use super::history::{Change, History};
 use super::pair_sum::PairSum;
@@ -31,7 +32,6 @@ use super::retention::Retention;
 use super::store::{Revisions, Store};
 use super::stored::{Slot, StoredValue, ValueRecord};
 use super::timers::hash_lease;
-use super::{KvMachine, count};
 use crate::command::Lease;
 use crate::users::Users;
 use raft_typed::codec::{self, CodecError};
@@ -87,17 +87,27 @@ impl StateHeader {
     }
 }
 
-/// Captures the state without copying its records, and returns a stream that writes it on another thread.
+/// Captures the state for a backup, and returns its digest too.
 ///
-/// The stream hashes everything that it writes. If the result is not the digest of the state, the memory is damaged,
-/// and the snapshot fails instead of making the damage durable (fault I12).
-pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
-    let store = &machine.store;
-    let header = StateHeader::of(store);
-    let digest = machine.digest();
+/// The history has the values that were deleted or overwritten, and a restore discards it in any case (fault K2). So
+/// this state has none, as if the store had been compacted at its current revision.
+pub(super) fn freeze_without_history(store: &Store) -> (Digest, FrozenState) {
+    let history = History::starting_at(store.history.end());
+    let revisions = store.revisions.without_history();
+    let header = StateHeader { revisions, changes: 0, first_change: history.first(), ..StateHeader::of(store) };
+    let digest = header.digest([store.sum.to_bytes(), store.timers.sum(), history.sum()]);
+    (digest, freeze(store, &history, header, digest))
+}
+
+/// Captures the pairs and leases of `store` without copying its records, and returns a stream that writes them on
+/// another thread, between `header` and `history`.
+///
+/// The stream hashes everything that it writes. If the result is not `digest`, the memory is damaged, and the snapshot
+/// fails instead of making the damage durable (fault I12).
+pub(super) fn freeze(store: &Store, history: &History, header: StateHeader, digest: Digest) -> FrozenState {
     let leaves = store.pairs.freeze();
     let pinned = store.pinned.begin_snapshot(store.history.end());
-    let history = store.history.freeze();
+    let history = history.freeze();
     let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
 
     FrozenState::stream(move |out| {

@@ -89,6 +89,11 @@ impl Default for Revisions {
 }
 
 impl Revisions {
+    /// Returns the revisions of the same store with an empty history.
+    pub(super) const fn without_history(self) -> Self {
+        Self { compacted: self.committed, removed: self.committed, removal: None, ..self }
+    }
+
     /// Jumps above the revisions that a restore or a forced recovery may have lost, and compacts there, which ends all
     /// older watches. If revisions repeated, watches would miss events, and fencing tokens would fall (fault K2).
     ///

@@ -15,7 +15,7 @@ use raft_runtime::{BackupError, BackupInfo};
 
 use super::{Client, ClientError, ClientResponse};
 use crate::wire::protocol::{RequestBody, ResponseBody};
-use crate::wire::status::ServerStatus;
+use crate::wire::status::{ServerStatus, has_sound_log};
 
 /// A remote cluster as the source of a backup.
 struct RemoteSource {
@@ -41,20 +41,21 @@ impl Client {
     /// Like [`backup`](Self::backup), but writes to a stream, which may block. After an error, discard the output.
     ///
     /// A stream cannot begin again. So this may fail if `out` accepts less than 1 MiB in 16 election timeouts, after
-    /// which the server compacts its log.
+    /// which the server compacts its log. The key-value store allows a minute.
     pub async fn backup_to(&self, out: impl Write + Send + 'static) -> Result<BackupInfo, BackupError> {
         RemoteSource { client: self.operator(), server: NodeId(0) }.write_to(out).await
     }
 
     /// Returns the status of the server that has applied the most, and has not halted. Returns `None` if any server has
-    /// a leader, if none has data, or if they belong to different lineages.
+    /// a leader, if none has data, or if they belong to different lineages. A server that waits for an operator after a
+    /// panic counts as one without a leader.
     pub async fn newest_without_leader(&mut self) -> Option<ServerStatus> {
         let statuses = self.statuses().await.into_iter().filter_map(|(_, status)| status.ok());
-        let running: Vec<ServerStatus> = statuses.filter(|status| status.fault.is_none()).collect();
+        let running: Vec<ServerStatus> = statuses.filter(|status| has_sound_log(status.fault.as_ref())).collect();
         let with_data = || running.iter().filter(|status| status.last_applied > LogIndex(0));
         let newest = with_data().max_by_key(|status| status.last_applied)?;
 
-        let has_leader = running.iter().any(|status| status.leader.is_some());
+        let has_leader = running.iter().any(|status| status.leader.is_some() && status.fault.is_none());
         // A restore begins a new lineage. A server of the old cluster may have the longer log, so the indexes of two
         // lineages do not show which state is newer.
         let is_split = with_data().any(|status| status.lineage != newest.lineage);

@@ -22,18 +22,19 @@ use futures_util::future::LocalBoxFuture;
 use raft_core::error::{Refusal, StorageError};
 use raft_core::replica::ClusterRequest;
 use raft_core::{LogIndex, NodeId};
-use raft_runtime::internals::ServerView;
+use raft_runtime::internals::{BackupSnapshot, ServerView};
 use raft_runtime::{Error, Inbox, InitError, Rejection};
+use tokio::sync::Mutex;
 
 use super::anonymous::client_ip;
 use super::service::{ClientService, PlainService, ServiceError};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
-use crate::tls::DateError;
-use crate::wire::handshake::{ClientIdentity, HandshakeError, Role};
+use crate::wire::handshake::{ClientIdentity, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
 use crate::wire::protocol_28;
+use crate::wire::status::has_sound_log;
 
 /// The response to a request that has been started.
 pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
@@ -50,6 +51,8 @@ pub(super) struct Requester {
     /// The address and the id of the client, for the log.
     description: String,
     pub(super) service: Rc<dyn ClientService>,
+    /// The snapshot of the backup that the client is reading.
+    backup: Rc<Mutex<BackupSnapshot>>,
 }
 
 /// A follower's handling of a request that only the leader can execute.
@@ -76,6 +79,7 @@ impl GroupEndpoint {
             ip: client_ip(address.ip()),
             service: self.service(client, &description, None),
             description,
+            backup: Rc::default(),
         }
     }
 
@@ -139,7 +143,7 @@ impl GroupEndpoint {
 
             // The requests of operators.
             RequestBody::Blocks { first, last } => self.inspect(number, move |server| read_blocks(server, first, last)),
-            RequestBody::SnapshotChunk { offset } => self.inspect(number, move |server| read_snapshot(server, offset)),
+            RequestBody::SnapshotChunk { offset } => pending(number, self.read_snapshot(from, offset)),
             RequestBody::CreateSnapshot => self.inspect(number, |server| {
                 server.start_snapshot();
                 ResponseBody::Done
@@ -155,7 +159,7 @@ impl GroupEndpoint {
                 None => pending(number, self.clone().change(*request, timeout)),
             },
             RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
-            RequestBody::CheckStoppable { id } => pending(number, self.clone().check_stoppable(id)),
+            RequestBody::CheckStoppable { id } => pending(number, check_stoppable(self.inbox.clone(), id)),
         };
         Ok(response)
     }
@@ -218,6 +222,30 @@ impl GroupEndpoint {
         })
     }
 
+    /// Returns the part of a backup's snapshot that begins at byte `offset`.
+    fn read_snapshot(
+        &self,
+        from: &Requester,
+        offset: u64,
+    ) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
+        let inbox = self.inbox.clone();
+        let backup = from.backup.clone();
+        let service = from.service.clone();
+        async move {
+            let Ok(chunk) = backup.lock().await.chunk(&inbox, offset).await? else {
+                return Ok(ResponseBody::Unreadable);
+            };
+            // The first request may capture a state that is newer than its admission, so it's admitted again. No
+            // backup then has writes that follow the revocation of its permission.
+            if offset == 0
+                && let Err(error) = service.admit_operator(true).await
+            {
+                return Ok(service_error_response(error));
+            }
+            Ok(ResponseBody::SnapshotChunk(chunk.map(Box::new)))
+        }
+    }
+
     /// Checks that server `id` responds at `address`, by connecting to it as an operator. A client asks for this before
     /// it adds a server, because it may be unable to reach that address itself.
     fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
@@ -226,35 +254,6 @@ impl GroupEndpoint {
             // No overall deadline: the TCP connection and each step of the handshake have limits of their own.
             let connected = ClientConnection::connect(&address, Some(id), &identity, Duration::MAX).await;
             Ok(if connected.is_ok() { ResponseBody::Done } else { ResponseBody::Unknown })
-        }
-    }
-
-    /// Checks that the cluster continues without server `id`, and that this server could return.
-    async fn check_stoppable(self, id: NodeId) -> Result<ResponseBody, Error> {
-        let (checked, date_error) = tokio::join!(self.inbox.check_stoppable(id), self.date_error_with(id));
-        match (checked, date_error) {
-            (_, Some(DateError::OwnExpired)) => {
-                let this = self.policy.this;
-                let reason = format!("it could not connect again to server {this}, whose certificate has expired");
-                Ok(ResponseBody::Denied(format!("server {id} must not be stopped: {reason}")))
-            }
-            (_, Some(error)) => Ok(ResponseBody::Denied(format!("server {id} must not be stopped: {error}"))),
-            // This server's own certificate has expired. `error_response` would drop that reason.
-            (Err(Error::NotApplied(Rejection::Invalid { what })), _) => Ok(ResponseBody::Denied(what)),
-            (checked, None) => checked.map(|()| ResponseBody::Done),
-        }
-    }
-
-    /// Finds out whether an expired certificate or a wrong clock separates this server from another one. That takes a
-    /// new connection, because the open ones outlast their certificates.
-    async fn date_error_with(&self, id: NodeId) -> Option<DateError> {
-        if self.tcp.options.tls.is_none() || id == self.policy.this {
-            return None;
-        }
-        let address = self.status.borrow().as_ref()?.members.iter().find(|member| member.id == id)?.address.clone()?;
-        match ClientConnection::connect(&address, Some(id), &self.own_identity(), CERTIFICATE_CHECK_TIME).await {
-            Err(HandshakeError::Io(error)) => DateError::of(&error),
-            _ => None,
         }
     }
 
@@ -340,6 +339,16 @@ async fn init(inbox: Inbox) -> Result<ResponseBody, Error> {
     }
 }
 
+/// Checks that the cluster continues without server `id`, and that the server could return.
+async fn check_stoppable(inbox: Inbox, id: NodeId) -> Result<ResponseBody, Error> {
+    match inbox.check_stoppable(id).await {
+        Ok(()) => Ok(ResponseBody::Done),
+        // A certificate has expired. `error_response` would drop that reason.
+        Err(Error::NotApplied(Rejection::Invalid { what })) => Ok(ResponseBody::Denied(what)),
+        Err(error) => Err(error),
+    }
+}
+
 /// Begins a check of this server's files, without waiting for its result.
 async fn scrub(inbox: Inbox) -> Result<ResponseBody, Error> {
     match inbox.check_storage().await {
@@ -356,7 +365,7 @@ fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> Resp
     let log_end = server.storage().last_index();
     let entries = server.storage().entries(first, last.min(log_end), RESPONSE_BYTES);
     // The log of a halted server may be damaged, even if this read has succeeded.
-    if server.status().fault.is_some() {
+    if !has_sound_log(server.status().fault.as_ref()) {
         return ResponseBody::Unreadable;
     }
     // A range after the end of the log is empty, whatever the storage returns for it.
@@ -370,18 +379,6 @@ fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> Resp
         Err(_) => ResponseBody::Unreadable,
     }
 }
-
-/// Returns the part of the newest snapshot that begins at byte `offset`.
-fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
-    match server.snapshot_chunk(offset) {
-        Ok(chunk) => ResponseBody::SnapshotChunk(chunk.map(Box::new)),
-        Err(_) => ResponseBody::Unreadable,
-    }
-}
-
-/// Enough for a handshake between continents, and within the second for which a client waits. A server that takes longer
-/// is probably down, and may be stopped.
-const CERTIFICATE_CHECK_TIME: Duration = Duration::from_millis(700);
 
 /// The size of the entries in one response. The last entry may exceed it, but the response still fits into a frame.
 const RESPONSE_BYTES: usize = 512 << 10;

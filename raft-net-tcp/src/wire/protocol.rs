@@ -52,7 +52,8 @@ pub enum RequestBody<'a> {
     },
     /// Pass this request to the [extension](crate::Tcp::extend) of the server.
     Extension(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Return a part of the newest snapshot: [`ResponseBody::SnapshotChunk`].
+    /// Return a part of the snapshot for a backup: [`ResponseBody::SnapshotChunk`]. Offset 0 begins a backup, whose
+    /// other parts must be requested in order on the same connection.
     SnapshotChunk {
         /// Position in the snapshot, in bytes.
         offset: u64,
@@ -159,7 +160,7 @@ pub enum ResponseBody {
     Changed(Vec<MemberStatus>),
     /// The response of the extension.
     Extension(Bytes),
-    /// A part of the newest snapshot. `None` if there is no snapshot.
+    /// A part of the snapshot for a backup. `None` if there is no snapshot.
     #[serde(serialize_with = "rare")]
     SnapshotChunk(Option<Box<SnapshotChunk>>),
     /// The token is set, the snapshot or the scrub has begun, or the check has succeeded.

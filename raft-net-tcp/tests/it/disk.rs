@@ -1,5 +1,6 @@
 //! A [`MemStorage`] that survives a restart of its server.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use raft_core::error::StorageError;
@@ -8,14 +9,17 @@ use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Storage, Term};
 use raft_net_tcp::{Cause, OpenStorage, StorageContext};
 
 #[derive(Clone, Default)]
-pub(crate) struct Disk(Arc<OnceLock<Mutex<MemStorage>>>);
+pub(crate) struct Disk {
+    storage: Arc<OnceLock<Mutex<MemStorage>>>,
+    pub(crate) is_full: Arc<AtomicBool>,
+}
 
 impl OpenStorage for Disk {
     type Storage = Self;
 
     fn open(&mut self, context: &StorageContext) -> Result<Self, Cause> {
         let mut storage = self
-            .0
+            .storage
             .get_or_init(|| MemStorage::new(context.configuration.clone(), context.incarnation).into())
             .lock()
             .unwrap();
@@ -25,8 +29,16 @@ impl OpenStorage for Disk {
 }
 
 impl Storage for Disk {
+    fn has_free_space(&self) -> bool {
+        !self.is_full.load(Ordering::Relaxed)
+    }
+
+    fn has_space_for_snapshot(&self, _bytes: u64) -> bool {
+        self.has_free_space()
+    }
+
     delegate::delegate! {
-        to self.0.get().unwrap().lock().unwrap() {
+        to self.storage.get().unwrap().lock().unwrap() {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn incarnation(&self) -> Incarnation;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "these are tests")]
 
 mod async_database;
+mod backups;
 mod blocks;
 mod client_threads;
 mod cluster;

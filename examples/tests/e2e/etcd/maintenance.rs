@@ -44,6 +44,22 @@ async fn d16_a_snapshot_that_was_saved_under_writes_and_compactions_is_restored(
 }
 
 #[tokio::test]
+async fn a_snapshot_has_no_overwritten_value() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", "overwritten").await;
+    etcd.put("k", "current").await;
+    let mut call = etcd.0.open(BACKUP).await.unwrap();
+    call.send(&()).unwrap();
+    let mut file = Vec::new();
+    while let Some(SnapshotResponse { blob, .. }) = in_time(call.next()).await.unwrap() {
+        file.extend_from_slice(&blob);
+    }
+    let text = String::from_utf8_lossy(&file);
+    assert!(text.contains("current") && !text.contains("overwritten"));
+}
+
+#[tokio::test]
 async fn a_job_is_checked_when_its_request_arrives() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;

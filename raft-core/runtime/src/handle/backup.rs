@@ -7,7 +7,7 @@
 use std::io;
 use std::path::Path;
 
-use raft_core::error::StorageError;
+use raft_core::error::{Fault, StorageError};
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, GroupId, LogIndex};
 use tokio::sync::mpsc;
@@ -20,24 +20,28 @@ use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, find_
 use crate::error::Error;
 use crate::handle::raft::Raft;
 use crate::inbox::Inbox;
+use crate::inbox::backup_snapshot::BackupSnapshot;
 use crate::inbox::server_view::ServerView;
 
 /// Reads the storage of a server through its inbox.
-struct LocalSource(Inbox);
+struct LocalSource {
+    inbox: Inbox,
+    snapshot: BackupSnapshot,
+}
 
 impl<A> Raft<A> {
     /// Saves the state of the cluster in a new file, for [`Builder::restore`](crate::Builder::restore). It contains all
     /// writes that were complete when the backup began, on any server.
     ///
-    /// A server without a leader saves the entries that it has applied. It logs a warning, and the result
-    /// [may be old](BackupInfo::may_be_old).
+    /// A server that has no leader, or that waits for an operator after a panic, saves the entries that it has applied.
+    /// It logs a warning, and the result [may be old](BackupInfo::may_be_old).
     ///
     /// Only the owner can read the file. It gets its name after it has been read back and verified.
     ///
     /// # Errors
     /// The file exists or cannot be written, or the leader does not respond in time. No file is left then.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
-        let source = LocalSource(self.inbox.clone());
+        let source = LocalSource::new(&self.inbox);
         let path = path.as_ref().to_owned();
         on_thread(self.inbox.options().executor.clone(), move || save(source, path)).await
     }
@@ -48,16 +52,20 @@ impl Inbox {
     /// bytes. Returns their SHA-256, with which the file must end.
     ///
     /// # Errors
-    /// The leader does not respond in time. Or the server has compacted its log, after the receiver had paused for 16
-    /// election timeouts.
+    /// The leader does not respond in time. Or the receiver has paused for too long: for a minute if the state
+    /// machine has [its own state for backups](raft_core::StateMachine::backup), and otherwise for 16 election timeouts.
     #[doc(hidden)]
     pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
-        let source = LocalSource(self.clone());
+        let source = LocalSource::new(self);
         on_thread(self.options().executor.clone(), move || source.stream(parts)).await
     }
 }
 
 impl LocalSource {
+    fn new(inbox: &Inbox) -> Self {
+        Self { inbox: inbox.clone(), snapshot: BackupSnapshot::default() }
+    }
+
     /// Sends a whole backup to `parts`, and returns its checksum.
     async fn stream(mut self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let send = async |part| parts.send(part).await.map_err(|_| BackupError::Io(io::ErrorKind::BrokenPipe.into()));
@@ -81,25 +89,30 @@ impl LocalSource {
         &self,
         read: impl FnOnce(&mut dyn ServerView) -> Result<R, StorageError> + Send + 'static,
     ) -> Result<R, BackupError> {
-        let inspected = self.0.inspect(|server| {
+        let inspected = self.inbox.inspect(|server| {
             server.delay_compaction();
             read(server)
         });
-        inspected.await.map_err(failed)?.map_err(|error| match error {
+        inspected.await.map_err(failed)?.map_err(|error| self.unreadable(&error))
+    }
+
+    /// Converts the error of a read into that of a backup.
+    fn unreadable(&self, error: &StorageError) -> BackupError {
+        match error {
             // The server has compacted its log all the same.
             StorageError::Compacted { .. } | StorageError::NoSnapshot { .. } => BackupError::Interrupted,
-            _ => BackupError::Unreadable { server: self.0.options().id },
-        })
+            _ => BackupError::Unreadable { server: self.inbox.options().id },
+        }
     }
 }
 
 impl BackupSource for LocalSource {
     fn group(&self) -> GroupId {
-        self.0.options().group
+        self.inbox.options().group
     }
 
     async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
-        let state = self.0.confirm().await.map_err(failed)?;
+        let state = self.inbox.confirm().await.map_err(failed)?;
         // A restore must be able to recompute the hash of the last entry. It cannot if the storage has its own kind of
         // hash.
         let is_verifiable = self.read(|server| Ok(has_known_chain(server.storage()))).await?;
@@ -113,20 +126,23 @@ impl BackupSource for LocalSource {
             let hash = if has_known_chain(server.storage()) { server.digest(status.last_applied) } else { None };
             (status, hash)
         };
-        let (status, hash) = self.0.inspect(look).await.ok()?;
+        let (status, hash) = self.inbox.inspect(look).await.ok()?;
         let last = status.last_applied;
 
-        // With a leader, the backup must be confirmed by it. The log of a halted server may be the wrong one. A server
-        // that has applied nothing has nothing to save.
-        if status.leader.is_some() || status.fault.is_some() || last == LogIndex(0) {
-            return None;
-        }
-        warn!("there is no leader, so the backup ends at entry {last}, and may lack later writes");
+        let cause = match (&status.fault, status.leader) {
+            // A server that has applied nothing has nothing to save.
+            _ if last == LogIndex(0) => return None,
+            (None, None) => "there is no leader",
+            (Some(Fault::Panicked(_)), _) => "the state machine has panicked",
+            // With a leader, the backup must be confirmed by it. The log of a halted server may be the wrong one.
+            _ => return None,
+        };
+        warn!("{cause}, so the backup ends at entry {last}, and may lack later writes");
         Some((last, hash))
     }
 
     async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {
-        self.read(move |server| server.snapshot_chunk(offset)).await
+        self.snapshot.chunk(&self.inbox, offset).await.map_err(failed)?.map_err(|error| self.unreadable(&error))
     }
 
     async fn entries(&mut self, first: LogIndex, last: LogIndex) -> Result<(Option<Digest>, Vec<Entry>), BackupError> {

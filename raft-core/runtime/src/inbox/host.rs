@@ -36,6 +36,8 @@ pub(crate) struct HostShared {
     pub(crate) address: OnceLock<String>,
     /// See [`HostInbox::set_restart_check`].
     pub(crate) restart_check: OnceLock<RestartCheck>,
+    /// See [`HostInbox::set_reconnect_check`].
+    pub(crate) reconnect_check: OnceLock<ReconnectCheck>,
     /// Take this lock before that of a group, and before `work`.
     groups: Mutex<Groups<Arc<Shared>>>,
     /// The number of open groups, which can be read without a lock. It changes only under the lock of `groups`.
@@ -57,6 +59,8 @@ pub(crate) struct HostShared {
 }
 
 type RestartCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+type ReconnectCheck = Box<dyn Fn(Inbox, NodeId) -> oneshot::Receiver<Result<(), String>> + Send + Sync>;
 
 /// How a host was started.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -133,6 +137,20 @@ impl HostInbox {
         self.0.restart_check.get_or_init(|| Box::new(check));
     }
 
+    /// Like [`set_restart_check`](Self::set_restart_check), for a check that connects to the other servers. It gets the
+    /// inbox of the group and the server that is to be stopped, and runs on the first client thread.
+    #[doc(hidden)]
+    pub fn set_reconnect_check<F: Future<Output = Result<(), String>> + 'static>(
+        &self,
+        check: impl Fn(Inbox, NodeId) -> F + Clone + Send + Sync + 'static,
+    ) {
+        let begin = move |inbox: Inbox, server| {
+            let check = check.clone();
+            inbox.host().run_on(ClientThread::FIRST, move || check(inbox, server))
+        };
+        self.0.reconnect_check.get_or_init(|| Box::new(begin));
+    }
+
     /// See [`Inbox::spawn`].
     #[doc(hidden)]
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
@@ -183,6 +201,7 @@ impl HostShared {
             kind,
             address: OnceLock::new(),
             restart_check: OnceLock::new(),
+            reconnect_check: OnceLock::new(),
             groups: Mutex::new(Groups::new([], [])),
             open_groups: 0.into(),
             is_stopping: false.into(),

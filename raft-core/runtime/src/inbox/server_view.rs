@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use raft_core::error::StorageError;
-use raft_core::internals::{Proposal, StalledFounding};
+use raft_core::internals::{BackupReceiver, Proposal, StalledFounding};
 use raft_core::status::Status;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, Replica, StateMachine, Storage, Transport};
@@ -28,6 +28,12 @@ pub trait ServerView {
 
     /// A chunk of at most 1 MiB for a backup: see [`Replica::snapshot_chunk`].
     fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, StorageError>;
+
+    /// See [`Replica::has_backup_state`].
+    fn has_backup_state(&self) -> bool;
+
+    /// See [`Replica::capture_backup`].
+    fn capture_backup(&mut self, receiver: BackupReceiver);
 
     /// Keeps the snapshot and the log for a backup, as [`snapshot_chunk`](Self::snapshot_chunk) does.
     fn delay_compaction(&mut self);
@@ -78,6 +84,14 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
 
     fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, StorageError> {
         self.snapshot_chunk(offset, 1 << 20)
+    }
+
+    fn has_backup_state(&self) -> bool {
+        self.has_backup_state()
+    }
+
+    fn capture_backup(&mut self, receiver: BackupReceiver) {
+        self.capture_backup(receiver);
     }
 
     fn delay_compaction(&mut self) {

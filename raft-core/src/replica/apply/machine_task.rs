@@ -10,8 +10,8 @@
 //!
 //! At most one task exists at a time, because it owns the state machine. A task
 //!
-//! 1. *freezes* the state for a snapshot, if one is due: it takes a view that later commands do not change. This comes
-//!    first, because the replica has already recorded which entry the snapshot covers;
+//! 1. *freezes* the state for a snapshot or a backup, if one is due: it takes a view that later commands do not change.
+//!    This comes first, because the replica has already recorded which entry that view covers;
 //! 2. applies committed entries, restores a received snapshot, computes a digest for a comparison, or makes a dry run.
 
 use alloc::boxed::Box;
@@ -21,6 +21,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::applier::{Applier, Commit, CommittedEntry};
+use super::backup::BackupCapture;
 use super::digests::OwnDigests;
 use super::dry_run::DryRunReport;
 use super::panics::catch_inspection;
@@ -46,6 +47,7 @@ pub struct MachineTask<M> {
     snapshot: Option<SnapshotId>,
     /// The digest and the frozen state, once the task has run.
     frozen: Option<(Digest, FrozenState)>,
+    backup: Option<Box<BackupCapture>>,
     work: TaskWork,
     /// The placeholder to install if the work succeeds: a snapshot without bytes, which compacts the log of a state
     /// that is in a database.
@@ -99,6 +101,10 @@ impl<M: StateMachine> MachineTask<M> {
                 Ok(digest) => self.frozen = Some((digest, machine.snapshot())),
                 Err(fault) => self.events.push_back(fault.into()),
             }
+        }
+
+        if let Some(backup) = self.backup.take() {
+            backup.run(&self.applier);
         }
 
         let work = core::mem::replace(&mut self.work, TaskWork::None);
@@ -191,7 +197,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let dry_run = if due_digest.is_none() { self.begin_dry_run() } else { None };
         let applies_nothing = due_digest.is_some() || dry_run.is_some();
         let work = if applies_nothing { None } else { self.next_work() };
-        if snapshot.is_none() && !applies_nothing && work.is_none() {
+        let backup = self.next_backup();
+        if snapshot.is_none() && backup.is_none() && !applies_nothing && work.is_none() {
             return None;
         }
 
@@ -199,6 +206,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             applier: self.applier.take()?,
             snapshot,
             frozen: None,
+            backup,
             work: TaskWork::None,
             placeholder: None,
             replies: VecDeque::new(),
@@ -234,7 +242,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Takes back the state machine, and the results of its work. Call [`poll`](Self::poll) afterwards.
     pub fn finish_task(&mut self, task: MachineTask<M>) {
-        let MachineTask { applier, snapshot, frozen, work, placeholder, mut replies, mut events } = task;
+        let MachineTask { applier, snapshot, frozen, work, placeholder, mut replies, mut events, backup: _ } = task;
         let work_done = applier.facts.usage.work_done.wrapping_sub(self.facts.usage.work_done);
         self.facts = applier.facts;
         self.own_writes.pending_cost.finish_applying();

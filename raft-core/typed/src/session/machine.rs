@@ -8,6 +8,7 @@
 //! uses too. `session.rs` has the rules of a session.
 
 use std::iter;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,6 +85,14 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.sessions.prepend_to(self.machine.snapshot())
     }
 
+    /// Omits the stored replies, which may repeat values that were deleted since. The sessions still show which writes
+    /// were applied, so a retry after a restore is refused as stale.
+    fn backup(&self) -> Option<(Digest, FrozenState)> {
+        let (digest, state) = self.machine.backup()?;
+        let sessions = self.sessions.without_replies();
+        Some((sessions.add_to_digest(digest), sessions.prepend_to(state)))
+    }
+
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         // A failed restore must change nothing, so the sessions are replaced last.
         let sessions = SessionTable::read(snapshot)?;
@@ -95,12 +104,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     /// Adds the sessions to the digest of `M`. It does not cover the bytes of stored replies, because their encoding
     /// may differ between releases.
     fn digest(&self) -> Digest {
-        let Digest(mut digest) = self.machine.digest();
-        // The sessions belong to the first half, which all releases compute alike.
-        for (byte, sessions_byte) in digest.iter_mut().zip(self.sessions.hash().to_le_bytes()) {
-            *byte ^= sessions_byte;
-        }
-        Digest(digest)
+        self.sessions.add_to_digest(self.machine.digest())
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
@@ -182,6 +186,25 @@ impl SessionTable {
                 check_operation(operation)
             }
         }
+    }
+
+    /// Combines the hash of the sessions with the digest of a state machine.
+    fn add_to_digest(&self, Digest(mut digest): Digest) -> Digest {
+        // The sessions belong to the first half, which all releases compute alike.
+        for (byte, sessions_byte) in digest.iter_mut().zip(self.hash().to_le_bytes()) {
+            *byte ^= sessions_byte;
+        }
+        Digest(digest)
+    }
+
+    /// Returns a copy in which all replies are discarded.
+    fn without_replies(&self) -> Self {
+        let mut table = self.clone();
+        for session in table.open.values_mut().filter(|session| session.reply_bytes > 0) {
+            Arc::make_mut(session).limit_replies(0, None);
+        }
+        table.reply_bytes = 0;
+        table
     }
 
     /// Returns a snapshot that has the sessions before `state`.

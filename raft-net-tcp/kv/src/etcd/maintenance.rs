@@ -148,5 +148,5 @@ const SERVICE_UNKNOWN: i64 = 3;
 /// The most bytes of a backup per response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 
-/// The memory of a running backup: its thread, and the parts that are read, queued and sent.
+/// The memory of a running backup: its threads, and the parts that are encoded, queued and sent.
 const BACKUP_BYTES: usize = 8 << 20;
