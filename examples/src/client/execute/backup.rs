@@ -34,7 +34,7 @@ fn report(result: Result<BackupInfo, BackupError>, target: &str) -> CommandResul
         Ok(BackupInfo { last, may_be_old, .. }) => {
             let text = format!("saved all data up to block {last} in {target}");
             let output = CommandOutput::ok("backup", text, json!({"height": last.0, "may_be_old": may_be_old}));
-            let warning = "there is no leader, so this backup may be old: later blocks may exist on other servers";
+            let warning = "this backup may be old, because there is no leader or a panic blocks the server: later blocks may exist";
             Ok(if may_be_old { CommandOutput { exit: Exit::Degraded, ..output.with_hint(warning) } } else { output })
         }
         Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_kv::KvMachine;
 use raft_kv::store::{
     KeyRange, KvQuery, Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, QueryReply,
 };
@@ -88,26 +89,32 @@ impl Handler {
         }
     }
 
-    /// Returns the lease with the requested keys, or `None` if it does not exist, or ends between two pages.
+    /// Returns the lease with the requested keys, or `None` if it does not exist.
     async fn read_lease(&self, request: &LeaseTimeToLiveRequest) -> Result<Option<(Lease, Vec<Bytes>)>, Status> {
         // Our own client may attach keys of other types than bytes, which this port does not show.
         let visible = key_prefix(b"");
-        let mut keys = Vec::new();
-        let mut keys_from = if request.keys { Some(visible.start.clone()) } else { None };
-        loop {
-            let query = KvQuery::Lease { id: lease_id(request.id), keys_from };
-            let QueryReply::Lease(page) = self.store.query(&query, Consistency::Local).await? else {
-                return Err(unexpected_reply().into());
-            };
-            let Some(lease) = page.lease else { return Ok(None) };
-            self.memory.grow(page.keys.iter().map(|key| key.len() + size_of::<Bytes>()).sum())?;
-            keys.extend(page.keys.iter().filter(|key| visible.contains(key)).map(key_bytes));
-            match page.keys.last() {
-                Some(last) if page.more => keys_from = Some(KeyRange::ALL.after(last).start),
-                _ => return Ok(Some((lease, keys))),
+        let id = lease_id(request.id);
+        let keys_from = if request.keys { Some(visible.start.clone()) } else { None };
+        let query = KvQuery::Lease { id, keys_from };
+        // The pages have no revision, so they're all read from one state. Otherwise they could show half a transaction.
+        let read = |store: &KvMachine| {
+            let mut keys = Vec::new();
+            let mut query = query.clone();
+            loop {
+                let QueryReply::Lease(page) = store.read(&[query]).pop()? else { return None };
+                keys.extend(page.keys.iter().filter(|key| visible.contains(key)).map(key_bytes));
+                match page.keys.last() {
+                    Some(last) if page.more => {
+                        query = KvQuery::Lease { id, keys_from: Some(KeyRange::ALL.after(last).start) };
+                    }
+                    _ => return Some((page.lease?, keys)),
+                }
             }
-            yield_now().await;
-        }
+        };
+        let found = self.store.read_permitted(&[&query], Consistency::Local, read).await?;
+        let keys = found.iter().flat_map(|(_, keys)| keys);
+        self.memory.grow(keys.map(|key| key.len() + size_of::<Bytes>()).sum())?;
+        Ok(found)
     }
 
     /// Builds the response to a grant or a renewal from the outcome of its write.
