@@ -60,16 +60,14 @@
 //!   mark the new field with `#[serde(default, skip_serializing_if = "Option::is_none")]`.
 //!
 //! If a server can't decode a command, a variant or a value, it doesn't skip it. Instead, the server stops, reports
-//! which entry it couldn't decode and keeps its files. There are three exceptions:
+//! which entry it couldn't decode and keeps its files. It does the same if its types would drop data from a command or a
+//! state, which serde does silently in types that use `tag`, `untagged`, `flatten` or `other`. There are two exceptions:
 //!
 //! * An old release drops unknown fields from a state that was written by a release with a higher version. This is what
-//!   makes a rollback possible, so don't use a new field until its version is active.
-//! * Serde itself drops unknown fields in types that use `tag`, `untagged` or `flatten`, unless they also have
-//!   `deny_unknown_fields`. It also accepts unknown variants if you use `#[serde(other)]`. When this happens in a
-//!   state, it goes undetected.
-//! * The server searches each command for any data that the command's type has dropped, but this search is bounded. If
-//!   many values arrive under an `alias`, the search can miss something. In that case, only `version_of` keeps the
-//!   command from reaching an old server.
+//!   makes a rollback possible, so don't use a new field until its version is active. A renamed field counts as new
+//!   unless you keep its stored name with `#[serde(rename)]`.
+//! * The search for dropped data is bounded, so it can miss something if many values arrive under an `alias` or change
+//!   their type. In that case, only `version_of` keeps a command from reaching an old server.
 //!
 //! # Supported types
 //!
@@ -88,10 +86,18 @@
 //! compared between releases with the same [`Application::VERSION`], so increase the version whenever you change the
 //! types in your state.
 //!
-//! Because serde writes a `HashSet` the same way as a `Vec`, the comparison ignores the order of items in sequences and
-//! maps, both in the state and in replies. If you want the order of a list to be compared, define
-//! [`Application::checksum`]. The comparison does check which key goes with which value, as well as the order within
-//! strings and byte sequences, so if you serialize a set as a single string or as a `Vec<u8>`, sort it first.
+//! In the state, the comparison covers the order of every `Vec`, `VecDeque`, `LinkedList`, array and slice, at any depth.
+//! It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and `tinyvec`, and for
+//! `serde_json::Value`. It ignores the order of other collections, such as `HashSet`, `HashMap` and `BinaryHeap`, and of
+//! all collections in replies. A cluster that was created by release 0.4.0 of this crate, or an earlier one, starts to
+//! compare the order when it next activates a version.
+//!
+//! A type that serializes itself as another type may be writing a set as a list, so the order inside it is ignored too.
+//! This applies to `into`, `serialize_with`, `transparent`, a `rename` on the type itself and the unnamed fields of an
+//! `untagged` enum. To compare the order there, define [`Application::checksum`].
+//!
+//! If your own code copies a set into a string, a `Vec<u8>` or a `Vec` that it serializes as a field, sort the copy.
+//! Otherwise, equal states can have different hashes.
 //!
 //! A field in the state counts as absent if it's zero, `false`, `None` or empty. The bit pattern of a NaN isn't
 //! compared.
@@ -125,6 +131,7 @@ use command_digest::CommandDigest;
 pub use database::{Cause, Database, MetadataRow, OnDisk};
 pub use query::{Queries, Query};
 pub use replicated::{Raw, Replicated};
+use value::order::Order;
 use value::{encoder, receive, send};
 
 /// A replicated type.
@@ -203,7 +210,7 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     }
 
     /// Returns a hash that the servers compare in addition to the serialized state, for example of the order of a
-    /// queue. Default: 0, so a different order alone is not noticed.
+    /// list that has its own `Serialize` implementation. Default: 0.
     ///
     /// It must be the same on every server, with every compiler, and after a snapshot is restored. Raise
     /// [`VERSION`](Self::VERSION) when you add or change it. No command is applied while it runs.
@@ -243,6 +250,8 @@ pub struct Typed<A> {
     needs_initial_state: bool,
     /// The active version.
     version: u32,
+    /// Whether `state_hash` covers the order of lists.
+    order: Order,
     /// The time of the last entry. An initial state in that entry arrives after `advance`, and still needs this time.
     time: LogTime,
 }
@@ -299,7 +308,7 @@ pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Ve
 /// command in the log has an effect. The state must not be larger than 2 MiB.
 pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::new();
-    state::write(state, state::state_hash(state), &mut encoded)
+    state::write(state, Order::Ignored, state::state_hash(state, Order::Ignored), &mut encoded)
         .map_err(|error| TypedError::Encode(error.to_string()))?;
     if encoded.len() > ENCODED_BYTES_MAX {
         return Err(TypedError::Encode(format!("{TOO_LARGE}: `import` it once, and pass an empty state to `start`")));
@@ -332,6 +341,7 @@ impl<A: Application> Typed<A> {
             command_digest: CommandDigest::new(),
             needs_initial_state: false,
             version: 1,
+            order: Order::Ignored,
             time,
         }
     }
@@ -363,7 +373,7 @@ impl<A: Application> Typed<A> {
             return;
         }
         // `check_command` has already decoded this state.
-        let Ok(application) = state::read(&mut state) else { return };
+        let Ok((application, _)) = state::read(&mut state, 1) else { return };
         self.application = application;
 
         // The migrations so far, and the time of this entry, have only reached the replaced state. Repeat them.
@@ -392,7 +402,7 @@ impl<A: Application> StateMachine for Typed<A> {
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         let needs = match command {
             // An initial state is written as for version 1, and migrated when it is applied.
-            [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| CommandNeeds::of_version(1)),
+            [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state, 1).map(|_| CommandNeeds::of_version(1)),
             _ => receive::needs_of(command, A::version_of, A::may_grow),
         };
         Ok(needs?)
@@ -412,14 +422,14 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        let hash = *self.state_hash.get_or_init(|| state::state_hash(&self.application));
-        let frozen = state::freeze(self.application.clone(), hash);
+        let hash = *self.state_hash.get_or_init(|| state::state_hash(&self.application, self.order));
+        let frozen = state::freeze(self.application.clone(), self.order, hash);
         state::with_header(frozen, &(self.command_digest.hash, self.version))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let (command_digest, version) = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
-        self.application = state::read(snapshot).map_err(RestoreError::new)?;
+        (self.application, self.order) = state::read(snapshot, version).map_err(RestoreError::new)?;
         self.state_hash.take();
         self.command_digest.hash = command_digest;
         self.version = version;
@@ -433,7 +443,7 @@ impl<A: Application> StateMachine for Typed<A> {
             return command_digest::digest(self.command_digest.hash, 0);
         }
         // A stored hash would hide damaged memory, so each digest computes a new one.
-        let state = state::state_hash(&self.application);
+        let state = state::state_hash(&self.application, self.order);
         self.state_hash.get_or_init(|| state);
         command_digest::digest(self.command_digest.hash, state.into())
     }
@@ -446,6 +456,11 @@ impl<A: Application> StateMachine for Typed<A> {
         self.state_hash.take();
         self.version = version;
         self.application.migrate(version);
+    }
+
+    fn compare_order(&mut self) {
+        self.state_hash.take();
+        self.order = Order::Compared;
     }
 
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {

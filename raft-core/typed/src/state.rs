@@ -10,6 +10,9 @@
 //! have, because they are unused until their version is active. This allows a rollback after the new release has taken
 //! a snapshot.
 //!
+//! The format also records whether the state hash covers the [order](Order) of lists. A cluster from release 0.4.0 keeps
+//! the format and the hash of that release until it activates a version. An initial state always has them.
+//!
 //! The two hashes describe the state at the snapshot's entry. A snapshot replaces the log, so [`check_copy`] first
 //! decodes it, and compares the result with them (fault S11).
 
@@ -23,25 +26,27 @@ use crate::Application;
 use crate::value::decoder::Decoder;
 use crate::value::encoder::{self, Types};
 use crate::value::hash::{hash_pair, value_hash};
+use crate::value::order::Order;
 use crate::value::token::flatten_options;
-use crate::value::{Result, ValueError, send};
+use crate::value::{Result, ValueError, catch_panic, send};
 
+mod dropped;
 #[cfg(test)]
 mod tests;
 
 /// Returns the hash by which a state is compared: between servers, and with the copy in its snapshot.
-pub(super) fn state_hash<A: Application>(state: &A) -> u64 {
-    hash_pair(value_hash(state), state.checksum())
+pub(super) fn state_hash<A: Application>(state: &A, order: Order) -> u64 {
+    hash_pair(value_hash(state, order), state.checksum())
 }
 
 /// Returns a snapshot that another thread encodes from `clone`, and then verifies with [`check_copy`]. `hash` is that of
 /// the original when it was cloned.
-pub(super) fn freeze<A: Application>(clone: A, hash: u64) -> FrozenState {
+pub(super) fn freeze<A: Application>(clone: A, order: Order, hash: u64) -> FrozenState {
     FrozenState::verified_stream(
         move |out| {
-            write(&clone, hash, out).map_err(|error| SnapshotError::Failed { what: error.to_string() })?;
+            write(&clone, order, hash, out).map_err(|error| SnapshotError::Failed { what: error.to_string() })?;
             // `check_copy` would refuse this too, but could not tell it from a mistake in the serde attributes.
-            if state_hash(&clone) != hash {
+            if state_hash(&clone, order) != hash {
                 let what = "the clone of the state has changed. Probably a field such as an `Arc<Mutex<_>>` shares its \
                             data with the original: let the state own its data, or let `clone` copy them";
                 return Err(SnapshotError::Failed { what: what.into() });
@@ -62,8 +67,9 @@ pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> Frozen
 }
 
 /// Writes `state` in the format above, with the [`state_hash`] that it must have.
-pub(super) fn write<A: Application>(state: &A, hash: u64, mut out: impl Write) -> Result {
-    out.write_all([FORMAT, A::VERSION.to_le_bytes()].as_flattened())?;
+pub(super) fn write<A: Application>(state: &A, order: Order, hash: u64, mut out: impl Write) -> Result {
+    let format = if order == Order::Compared { FORMAT_WITH_ORDER } else { FORMAT_WITHOUT_ORDER };
+    out.write_all([format, A::VERSION.to_le_bytes()].as_flattened())?;
 
     // Some types only read `Some(None)` in the form that JSON gives it. See `flatten_options`.
     let is_flat = send::needs_flat_options(state)?;
@@ -77,14 +83,18 @@ pub(super) fn write<A: Application>(state: &A, hash: u64, mut out: impl Write) -
     Ok(out.write_all([hash.to_le_bytes(), types.to_le_bytes()].as_flattened())?)
 }
 
-/// Decodes a state. Fails if that would lose fields, unless a newer release has written them.
-pub(super) fn read<A: Application>(encoded: &mut dyn Read) -> Result<A> {
-    let stored = StoredState::<A>::read(encoded)?;
+/// Decodes a state in which `version` is active, and returns it with the [`Order`] of its hash. Fails if that would lose
+/// data, unless a newer release has written the state.
+///
+/// The search for data that serde has buffered and dropped needs the whole encoding in memory. It is skipped if `version`
+/// is this release's newest one and no older release has written the state, because the digest then covers the data.
+pub(super) fn read<A: Application>(encoded: &mut dyn Read, version: u32) -> Result<(A, Order)> {
+    let stored = StoredState::<A>::read(encoded, |written_by| version.min(written_by) < A::VERSION)?;
 
     // This is a rollback. The fields that only the newer release has are still unused.
     let is_from_newer_release = stored.written_by > A::VERSION;
     if is_from_newer_release {
-        return Ok(stored.state);
+        return Ok((stored.state, stored.order));
     }
 
     // Some types write fields that they never read, such as the `tag` of a struct. Only further skipped values are lost
@@ -92,17 +102,20 @@ pub(super) fn read<A: Application>(encoded: &mut dyn Read) -> Result<A> {
     if stored.skipped > 0 && stored.skipped > skipped_in_own_encoding(&stored.state)? {
         return Err(ValueError::Ignored);
     }
-    Ok(stored.state)
+    if let Some(tokens) = &stored.tokens {
+        catch_panic(|| dropped::check_nothing_is_dropped(&stored.state, tokens))?;
+    }
+    Ok((stored.state, stored.order))
 }
 
 /// Checks that `encoded` decodes to a state with the hashes of the original.
 pub(super) fn check_copy<A: Application>(encoded: &mut dyn Read) -> Result<(), String> {
-    let copy =
-        StoredState::<A>::read(encoded).map_err(|error| format!("the state cannot be decoded again: {error}"))?;
+    let copy = StoredState::<A>::read(encoded, |_| false)
+        .map_err(|error| format!("the state cannot be decoded again: {error}"))?;
 
     // Only the hash of the types is needed, so the chunks are discarded.
     let types = encoder::stream(&copy.state, &mut |_| Ok(()));
-    let equals_original = types.is_ok_and(|types| (state_hash(&copy.state), types) == copy.hashes);
+    let equals_original = types.is_ok_and(|types| (state_hash(&copy.state, copy.order), types) == copy.hashes);
     if equals_original {
         return Ok(());
     }
@@ -116,31 +129,44 @@ struct StoredState<A> {
     written_by: u32,
     /// The number of values that the type has skipped.
     skipped: u64,
+    /// The encoding of the state, if it was kept and the type may have ignored a part of it.
+    tokens: Option<Vec<u8>>,
+    order: Order,
     /// The [`state_hash`] of the original state, and the hash of its types.
     hashes: (u64, Types),
 }
 
 impl<A: Application> StoredState<A> {
-    /// Decodes all of `encoded`, without comparing the hashes.
-    fn read(encoded: &mut dyn Read) -> Result<Self> {
-        if read_array(encoded)? != FORMAT {
-            return Err(ValueError::Other("the state has another format: start the release that wrote it".into()));
-        }
+    /// Decodes all of `encoded`, without comparing the hashes. `keeps_tokens` receives the version of the writer.
+    fn read(encoded: &mut dyn Read, keeps_tokens: impl FnOnce(u32) -> bool) -> Result<Self> {
+        let order = match read_array(encoded)? {
+            FORMAT_WITH_ORDER => Order::Compared,
+            FORMAT_WITHOUT_ORDER => Order::Ignored,
+            _ => return Err(ValueError::Other("the state has another format: start the release that wrote it".into())),
+        };
         let written_by = u32::from_le_bytes(read_array(encoded)?);
 
-        let mut source = |chunk: &mut Vec<u8>| read_chunk(encoded, chunk);
+        let mut tokens = if keeps_tokens(written_by) { Some(Vec::new()) } else { None };
+        let mut source = |chunk: &mut Vec<u8>| {
+            read_chunk(encoded, chunk)?;
+            if let Some(tokens) = &mut tokens {
+                tokens.extend_from_slice(chunk);
+            }
+            Ok(())
+        };
         let mut decoder = Decoder::of_chunks(&mut source);
         // After a rollback, even a struct with `deny_unknown_fields` must accept the fields of the newer release.
         decoder.hides_unknown_fields = written_by > A::VERSION;
         let state = decoder.decode()?;
         let skipped = decoder.skipped;
+        let tokens = if decoder.may_have_ignored { tokens } else { None };
 
         let hashes = (u64::from_le_bytes(read_array(encoded)?), u64::from_le_bytes(read_array(encoded)?));
         let has_trailing_bytes = encoded.read(&mut [0])? > 0;
         if has_trailing_bytes {
             return Err(ValueError::Malformed);
         }
-        Ok(Self { state, written_by, skipped, hashes })
+        Ok(Self { state, written_by, skipped, tokens, order, hashes })
     }
 }
 
@@ -167,6 +193,8 @@ fn read_array<const N: usize>(encoded: &mut dyn Read) -> Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// The first bytes of a state: "app" and the number of the format. Raise it if the encoding or [`state_hash`] changes.
-/// Each log begins with a state, so a server then refuses older files before it compares a digest in them.
-const FORMAT: [u8; 4] = *b"app\x02";
+/// The first bytes of a state: "app" and the number of the format. Another encoding or [`state_hash`] needs a new one.
+const FORMAT_WITH_ORDER: [u8; 4] = *b"app\x03";
+
+/// The same encoding, with a [`state_hash`] that ignores the order of lists.
+const FORMAT_WITHOUT_ORDER: [u8; 4] = *b"app\x02";

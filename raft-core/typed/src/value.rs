@@ -11,8 +11,9 @@
 //!
 //! * `token` defines the bytes.
 //! * `encoder` and `decoder` connect them to serde.
-//! * `hash` compares values, regardless of the order of a `HashMap`.
+//! * `hash` compares values, regardless of the order of a `HashMap`. `order` finds the lists, whose order counts.
 //! * `send` and `receive` check that a command arrives unchanged, also at another release.
+//! * `leaves` lists the scalars of an encoded value, for the search for data that a type has dropped.
 
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,6 +21,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub(crate) mod decoder;
 pub(crate) mod encoder;
 pub(crate) mod hash;
+pub(crate) mod leaves;
+pub(crate) mod order;
 pub(crate) mod receive;
 pub(crate) mod send;
 #[cfg(test)]
@@ -71,7 +74,7 @@ impl From<ValueError> for raft_core::error::DecodeError {
 
 /// Runs `decode`, and turns a panic into an error. The bytes come from clients, so a type that panics on them must not
 /// stop the server.
-fn catch_panic<T>(decode: impl FnOnce() -> Result<T>) -> Result<T> {
+pub(crate) fn catch_panic<T>(decode: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or(Err(ValueError::Panicked))
 }
 

@@ -1,7 +1,9 @@
-//! The parts of a rejoin, a membership request and a comparison of clocks that only a cluster with servers of release
-//! 0.4.0 needs.
+//! The parts of a rejoin, a membership request, an activation and a comparison of clocks that only a cluster with
+//! servers of release 0.4.0 needs.
 //!
-//! That release doesn't understand a vacant seat (`rejoin.rs`). Unless all members and the new disk speak protocol 29, a
+//! That release doesn't [compare the order of lists](StateMachine::compare_order), so the others must not begin to.
+//!
+//! Nor does it understand a vacant seat (`rejoin.rs`). Unless all members and the new disk speak protocol 29, a
 //! voter therefore gets its new disk as a learner:
 //!
 //! ```text
@@ -83,6 +85,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         for member in self.node.configuration().members().into_iter().filter(|member| *member != id) {
             self.send(self.node.opening_greeting(member));
         }
+    }
+
+    /// Whether the next batch may be the first of its cluster, and no member is known to run 0.4.0. It doesn't wait for
+    /// a silent member, which may never have run.
+    pub(in crate::replica) fn begins_with_order(&self) -> bool {
+        let is_older = |id: NodeId| self.node.has_greeted(id) && !self.node.speaks_29(id);
+        self.apply_state.version() == 0 && !self.node.configuration().members().into_iter().any(is_older)
+    }
+
+    /// Whether all members are known to be able to compare the order of lists.
+    pub(super) fn all_compare_order(&self) -> bool {
+        self.node.configuration().members().into_iter().all(|id| self.node.speaks_29(id))
     }
 
     /// Begins to make a voter a learner, even if it has lost its disk.

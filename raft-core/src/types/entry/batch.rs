@@ -60,6 +60,9 @@ pub(crate) struct Stamp {
     pub(crate) activates: bool,
     /// The batch marks a restore or a forced recovery. It has no commands, and sets no version.
     pub(crate) recovers: bool,
+    /// If this batch sets or activates a version, the servers
+    /// [compare the order of lists](crate::StateMachine::compare_order) from here on.
+    pub(crate) compares_order: bool,
 }
 
 /// A requirement of one command. Every server skips a command whose condition does not hold at its entry, without
@@ -198,6 +201,7 @@ impl Stamp {
     // The bits of the flags.
     const ACTIVATES: u8 = 1;
     const RECOVERS: u8 = 2;
+    const COMPARES_ORDER: u8 = 4;
 
     /// Decodes the stamp of a payload. It is all zeros if the payload is too short.
     pub(crate) fn of(payload: &[u8]) -> Self {
@@ -212,6 +216,7 @@ impl Stamp {
             version,
             activates: flags & Self::ACTIVATES != 0,
             recovers: flags & Self::RECOVERS != 0,
+            compares_order: flags & Self::COMPARES_ORDER != 0,
         }
     }
 
@@ -229,7 +234,8 @@ impl Stamp {
         stamp.put_u32_le(self.version);
         let activates = if self.activates { Self::ACTIVATES } else { 0 };
         let recovers = if self.recovers { Self::RECOVERS } else { 0 };
-        stamp.put_u8(activates | recovers);
+        let compares_order = if self.compares_order { Self::COMPARES_ORDER } else { 0 };
+        stamp.put_u8(activates | recovers | compares_order);
     }
 }
 
@@ -326,7 +332,8 @@ mod tests {
         let commands = [(conditions[0], &b"one"[..]), (None, b"two"), (conditions[1], b"")];
         let mut batch = Batch::default();
         assert!(commands.iter().all(|(condition, command)| batch.push_with(*condition, command)));
-        let stamp = Stamp { since_election: 1, unix: 2, version: 3, activates: true, recovers: true };
+        let stamp =
+            Stamp { since_election: 1, unix: 2, version: 3, activates: true, recovers: true, compares_order: true };
         let payload = stamp.put_on(batch.into_payload());
         assert!(Commands::of(&payload).with_conditions().eq(commands));
         assert_eq!(Stamp::of(&payload), stamp);

@@ -11,6 +11,7 @@ mod forwarding;
 mod growth;
 mod hosts;
 mod init;
+mod list_order;
 mod machine_tasks;
 mod only_voter;
 mod panics;

@@ -131,6 +131,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.migrate(version);
     }
 
+    fn compare_order(&mut self) {
+        self.machine.compare_order();
+    }
+
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {
         self.machine.dry_run(migrate);
     }

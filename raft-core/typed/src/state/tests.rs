@@ -1,15 +1,17 @@
-//! The hash of a state has no false alarms, and misses no difference but that of an order (fault A2).
+//! The hash of a state has no false alarms, and misses no difference (fault A2).
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::StateMachine as _;
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::json;
 
-use crate::value::hash::value_hash;
+use crate::value::order::Order;
 use crate::{Application, Typed, encode_initial_state};
+
+mod lists;
+mod upgrades;
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Field<T> {
@@ -68,6 +70,10 @@ fn sets(seed: u8) -> Sets {
     }
 }
 
+fn value_hash(value: &impl Serialize) -> u64 {
+    crate::value::hash::value_hash(value, Order::Compared)
+}
+
 fn order_counts<T: Serialize>(state: impl Fn(Vec<u8>) -> T) -> bool {
     assert_ne!(value_hash(&state(vec![1, 2, 3])), value_hash(&state(vec![1, 2, 4])));
     value_hash(&state(vec![1, 2, 3])) != value_hash(&state(vec![2, 1, 3]))
@@ -76,19 +82,11 @@ fn order_counts<T: Serialize>(state: impl Fn(Vec<u8>) -> T) -> bool {
 #[test]
 fn a2_the_order_of_a_set_the_bits_of_nan_and_a_snapshot_change_no_hash() {
     let mut stored = Vec::new();
-    super::write(&sets(7), super::state_hash(&sets(7)), &mut stored).unwrap();
+    super::write(&sets(7), Order::Compared, super::state_hash(&sets(7), Order::Compared), &mut stored).unwrap();
     super::check_copy::<Sets>(&mut &stored[..]).unwrap();
-    for state in [sets(7), super::read(&mut &stored[..]).unwrap()] {
+    for state in [sets(7), super::read(&mut &stored[..], 1).unwrap().0] {
         assert_eq!(value_hash(&state), value_hash(&sets(0)));
     }
-}
-
-#[test]
-fn a2_the_order_within_a_sequence_is_not_compared() {
-    assert!(!order_counts(|list| Vec::from_iter(list.into_iter().map(u64::from))));
-    assert!(!order_counts(|list| Field { value: VecDeque::from(list) }));
-    assert!(!order_counts(|list| json!({"a": [list]})));
-    assert_eq!(value_hash(&Some(vec![None, Some(1)])), value_hash(&Some(vec![Some(1), None])));
 }
 
 #[test]
@@ -202,5 +200,7 @@ fn a2_reordered_fields_and_unused_new_ones_change_no_hash() {
 
 #[test]
 fn the_hash_is_fixed() {
-    assert_eq!(value_hash(&(sets(0), -1, true, 'a', Some(()), Ok::<_, ()>(u128::MAX))), 1_442_663_313_643_044_991);
+    let value = (sets(0), -1, true, 'a', Some(()), Ok::<_, ()>(u128::MAX));
+    assert_eq!(crate::value::hash::value_hash(&value, Order::Ignored), 1_442_663_313_643_044_991);
+    assert_eq!(value_hash(&value), 6_493_682_382_957_924_115);
 }

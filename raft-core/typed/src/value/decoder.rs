@@ -37,7 +37,7 @@ pub(crate) struct Decoder<'de> {
     pub(super) dropped: u64,
     /// Whether the type could have ignored something: it has skipped or buffered a value, or received an unknown
     /// variant.
-    pub(super) may_have_ignored: bool,
+    pub(crate) may_have_ignored: bool,
 }
 
 /// Replaces a chunk of whole tokens by the next one.

@@ -12,10 +12,15 @@
 use std::any::type_name;
 use std::mem;
 
-use serde::ser::{self, Serialize, Serializer};
+use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
+use super::order::{ListFinder, Order, Shape};
 use super::token::{self, Token};
 use super::{Result, ValueError};
+
+mod container;
+
+use container::Container;
 
 /// The serializer for one value.
 pub(crate) struct Encoder<'a> {
@@ -26,6 +31,8 @@ pub(crate) struct Encoder<'a> {
     chunks: u64,
     /// Whether to write the normal form. See [`stream_normalized`].
     normalizes: bool,
+    /// Finds the lists whose order the normal form keeps.
+    lists: ListFinder,
     /// The hash of the types so far.
     types: Types,
     /// The number of `Some`s around the next token. That token decides whether they are written.
@@ -40,18 +47,6 @@ pub(crate) type Types = u64;
 
 /// Receives the chunks of an encoding.
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result;
-
-/// An unfinished sequence or map.
-pub(crate) struct Container<'e, 'a> {
-    encoder: &'e mut Encoder<'a>,
-    /// Whether this is the content of a variant. The map from the variant's name to this content must then be closed
-    /// too.
-    is_variant: bool,
-    /// Whether this map could be a struct with `flatten`, which serde writes as a map of unknown length.
-    may_have_fields: bool,
-    /// The number of fields of a tuple so far.
-    unnamed_fields: u64,
-}
 
 /// Appends the encoding of `value` to `out`, and returns the hash of its types.
 pub(crate) fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<Types> {
@@ -71,20 +66,30 @@ pub(crate) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
 /// * A tuple is a struct whose names are numbers, so that its fields keep their places.
 /// * Each `Some` is written, so that `Some(0)` is not empty.
 /// * Each value in a map or variant gets a `Some`, so that its key counts even if the value is `None` or `()`.
-pub(super) fn stream_normalized(value: &impl Serialize, sink: Sink<'_>) -> Result {
+/// * If the `order` is compared, a [list](super::order) is a map from positions to items.
+pub(super) fn stream_normalized(value: &impl Serialize, order: Order, sink: Sink<'_>) -> Result {
     let mut chunk = Vec::new();
-    Encoder { sink: Some(&mut *sink), normalizes: true, ..Encoder::new(&mut chunk) }.run(value)?;
+    let lists = ListFinder::new(order);
+    Encoder { sink: Some(&mut *sink), normalizes: true, lists, ..Encoder::new(&mut chunk) }.run(value)?;
     sink(&chunk)
 }
 
 impl<'a> Encoder<'a> {
     #[inline]
     const fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, sink: None, chunks: 0, normalizes: false, types: 0, options: 0, byte: None }
+        let lists = ListFinder::new(Order::Ignored);
+        Self { out, sink: None, chunks: 0, normalizes: false, lists, types: 0, options: 0, byte: None }
     }
 
     fn run<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Types> {
-        value.serialize(&mut self).map(|()| self.types)
+        self.value(value).map(|()| self.types)
+    }
+
+    /// Writes a value that is declared with the type `T`.
+    #[inline(always)]
+    fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
+        self.lists.declare::<T>();
+        value.serialize(self)
     }
 
     /// Writes a token, after those of its `Some`s that are needed.
@@ -101,7 +106,7 @@ impl<'a> Encoder<'a> {
     /// Writes an element of a sequence, or a value of a map.
     #[inline]
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        value.serialize(&mut *self)?;
+        self.value(value)?;
         self.flush_if_full()
     }
 
@@ -112,7 +117,7 @@ impl<'a> Encoder<'a> {
         let name_start = self.out.len();
         name.serialize(&mut *self)?;
         let value_start = self.out.len();
-        value.serialize(&mut *self)?;
+        self.value(value)?;
 
         // If a chunk has ended within the value, the offsets are no longer valid. Such a value is not empty.
         let is_in_one_chunk = self.chunks == chunks_before;
@@ -159,10 +164,17 @@ impl<'a> Encoder<'a> {
 
     /// Begins a sequence or a map, for the type `name`.
     #[inline(always)]
-    fn open(&mut self, token: Token<'_>, name: &str) -> Result<Container<'_, 'a>> {
+    fn open(&mut self, token: Token<'_>, name: &str, shape: Shape<'_>) -> Container<'_, 'a> {
         self.note_type(name);
-        self.write(token);
-        Ok(Container { encoder: self, is_variant: false, may_have_fields: false, unnamed_fields: 0 })
+        Container::open(self, token, shape)
+    }
+
+    /// Begins a map with this number of entries, if that is known.
+    #[inline]
+    fn open_map(&mut self, length: Option<usize>, shape: Shape<'_>) -> Container<'_, 'a> {
+        let mut map = self.open(Token::Map, "", shape);
+        map.may_have_fields = length.is_none();
+        map
     }
 
     /// Begins a variant of the enum `name`: a map with one entry, from `variant` to a container that begins with
@@ -172,7 +184,18 @@ impl<'a> Encoder<'a> {
         self.note_type(name);
         self.write(Token::Map);
         self.write(Token::Text(variant.as_bytes()));
-        Ok(Container { is_variant: true, ..self.open(token, variant)? })
+        let mut content = self.open(token, variant, Shape::Named(name));
+        content.is_variant = true;
+        Ok(content)
+    }
+
+    /// Writes the only field of the type `name`.
+    #[inline]
+    fn inner<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
+        let scope = self.lists.enter(Shape::Named(name));
+        let result = self.value(value);
+        self.lists.leave(scope);
+        result
     }
 }
 
@@ -225,7 +248,8 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
     }
 
     fn serialize_char(self, value: char) -> Result {
-        self.serialize_newtype_struct("char", value.encode_utf8(&mut [0; 4]))
+        self.note_type("char");
+        self.serialize_str(value.encode_utf8(&mut [0; 4]))
     }
 
     #[inline(always)]
@@ -241,7 +265,8 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result {
         self.options += 1;
-        self.serialize_newtype_struct("Some", value)
+        self.note_type("Some");
+        self.inner("Option", value)
     }
 
     #[inline]
@@ -258,19 +283,20 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
     #[inline]
     fn serialize_unit_variant(self, name: &'static str, _: u32, variant: &str) -> Result {
-        self.serialize_newtype_struct(name, variant)
+        self.note_type(name);
+        self.serialize_str(variant)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Result {
         self.note_type(name);
-        value.serialize(self)
+        self.inner(name, value)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(self, name: &str, _: u32, variant: &str, value: &T) -> Result {
         self.note_type(name);
-        let mut map = self.open(Token::Map, variant)?;
-        map.encoder.serialize_str(variant)?;
-        ser::SerializeMap::serialize_value(&mut map, value)?;
+        let mut map = self.open(Token::Map, variant, Shape::Named(name));
+        map.serialize_key(variant)?;
+        map.serialize_value(value)?;
         map.close()
     }
 
@@ -286,25 +312,32 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
             return Ok(());
         }
 
-        self.write(Token::Sequence);
-        elements.try_for_each(|element| self.element(&element))?;
-        self.write(Token::End);
-        Ok(())
+        let mut sequence = Container::open(self, Token::Sequence, Shape::Collection(type_name::<I>()));
+        elements.try_for_each(|element| sequence.element(&element))?;
+        sequence.close()
+    }
+
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(self, entries: I) -> Result {
+        let mut entries = entries.into_iter();
+        let (fewest, most) = entries.size_hint();
+        let mut map = self.open_map(most.filter(|most| *most == fewest), Shape::Collection(type_name::<I>()));
+        entries.try_for_each(|(key, value)| map.serialize_entry(&key, &value))?;
+        map.close()
     }
 
     #[inline]
     fn serialize_seq(self, _: Option<usize>) -> Result<Container<'e, 'a>> {
-        self.open(Token::Sequence, "")
+        Ok(self.open(Token::Sequence, "", Shape::Elements))
     }
 
     #[inline]
     fn serialize_tuple(self, _: usize) -> Result<Container<'e, 'a>> {
-        self.open(self.tuple_token(), "")
+        Ok(self.open(self.tuple_token(), "", Shape::Tuple))
     }
 
     #[inline]
     fn serialize_tuple_struct(self, name: &str, _: usize) -> Result<Container<'e, 'a>> {
-        self.open(self.tuple_token(), name)
+        Ok(self.open(self.tuple_token(), name, Shape::Named(name)))
     }
 
     #[inline]
@@ -314,98 +347,18 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
     #[inline]
     fn serialize_map(self, length: Option<usize>) -> Result<Container<'e, 'a>> {
-        Ok(Container { may_have_fields: length.is_none(), ..self.open(Token::Map, "")? })
+        Ok(self.open_map(length, Shape::Elements))
     }
 
     #[inline]
     fn serialize_struct(self, name: &str, _: usize) -> Result<Container<'e, 'a>> {
-        self.open(Token::Map, name)
+        Ok(self.open(Token::Map, name, Shape::Named(name)))
     }
 
     #[inline]
     fn serialize_struct_variant(self, name: &str, _: u32, variant: &str, _: usize) -> Result<Container<'e, 'a>> {
         self.open_variant(Token::Map, name, variant)
     }
-}
-
-impl Container<'_, '_> {
-    /// Writes a field of a tuple. In the normal form, its name is its number.
-    #[inline]
-    fn unnamed_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        self.unnamed_fields += 1;
-        if self.encoder.normalizes {
-            self.encoder.field(&self.unnamed_fields, value)
-        } else {
-            self.encoder.element(value)
-        }
-    }
-
-    #[inline]
-    fn close(self) -> Result {
-        if self.is_variant {
-            self.encoder.write(Token::End);
-        }
-        self.encoder.write(Token::End);
-        Ok(())
-    }
-}
-
-impl ser::SerializeMap for Container<'_, '_> {
-    type Ok = ();
-    type Error = ValueError;
-
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result {
-        key.serialize(&mut *self.encoder)
-    }
-
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        // The hash omits an entry whose value is `None`. The normal form adds a `Some`, so that the key still counts.
-        self.encoder.options = if self.encoder.normalizes { 1 } else { 0 };
-        self.encoder.element(value)
-    }
-
-    fn serialize_entry<K: Serialize + ?Sized, T: Serialize + ?Sized>(&mut self, key: &K, value: &T) -> Result {
-        // The fields of a struct with `flatten` arrive here, and the normal form must omit the empty ones. Serde passes
-        // the name of a field as a `str`, whose reference is twice as wide as that of a map's key, such as a `String`.
-        let is_field_name = size_of::<&K>() == size_of::<&str>();
-        if self.may_have_fields && is_field_name {
-            return self.encoder.field(key, value);
-        }
-        self.serialize_key(key)?;
-        self.serialize_value(value)
-    }
-
-    fn end(self) -> Result {
-        self.close()
-    }
-}
-
-/// Implements serde's traits for containers, which differ only in how they write one element.
-macro_rules! containers {
-    ($($kind:ident::$method:ident($this:ident, $value:ident $(, $name:ident)?) => $body:expr;)*) => {$(
-        impl ser::$kind for Container<'_, '_> {
-            type Ok = ();
-            type Error = ValueError;
-
-            fn $method<T: Serialize + ?Sized>(&mut $this, $($name: &'static str,)? $value: &T) -> Result {
-                $body
-            }
-
-            #[inline]
-            fn end(self) -> Result {
-                self.close()
-            }
-        }
-    )*};
-}
-
-containers! {
-    SerializeSeq::serialize_element(self, value) => self.encoder.element(value);
-    SerializeTuple::serialize_element(self, value) => self.unnamed_field(value);
-    SerializeTupleStruct::serialize_field(self, value) => self.unnamed_field(value);
-    SerializeTupleVariant::serialize_field(self, value) => self.unnamed_field(value);
-    SerializeStruct::serialize_field(self, value, name) => self.encoder.field(name, value);
-    SerializeStructVariant::serialize_field(self, value, name) => self.encoder.field(name, value);
 }
 
 /// Returns the value of `element`, which is a `u8`. Generic code can only get that value by serializing it. The

@@ -6,12 +6,15 @@
 //! its elements. A key is hashed together with its value, and texts and byte strings keep their order. An entry whose
 //! value is `None` counts as absent, so that a new release can add an optional field to a reply.
 //!
+//! The lists in a state keep their order nevertheless, because its normal form numbers their items (`order.rs`).
+//!
 //! The hash is part of the digests in the log, and must not change between releases.
 
 use serde::Serialize;
 use smallvec::SmallVec;
 use twox_hash::XxHash3_128;
 
+use super::order::Order;
 use super::token::Token;
 use super::{Result, ValueError, encoder};
 
@@ -25,9 +28,9 @@ pub fn reply_hash(reply: &[u8]) -> u64 {
 
 /// Returns the hash of the [normal form](encoder::stream_normalized) of a value. All values that refuse to be
 /// serialized have the same hash.
-pub(crate) fn value_hash(value: &impl Serialize) -> u64 {
+pub(crate) fn value_hash(value: &impl Serialize, order: Order) -> u64 {
     let mut hasher = ValueHasher::default();
-    encoder::stream_normalized(value, &mut |chunk| hasher.update(chunk)).map_or(u64::MAX, |()| hasher.hash)
+    encoder::stream_normalized(value, order, &mut |chunk| hasher.update(chunk)).map_or(u64::MAX, |()| hasher.hash)
 }
 
 /// Hashes a value token by token, so that a large state can arrive in chunks.

@@ -54,11 +54,11 @@ pub(crate) fn needs_flat_options<T: Serialize + DeserializeOwned>(value: &T) -> 
 }
 
 /// A value with its encoding, against which decoded copies are compared.
-pub(super) struct Original<'a, T> {
-    pub(super) value: &'a T,
-    pub(super) encoded: &'a [u8],
+pub(crate) struct Original<'a, T> {
+    pub(crate) value: &'a T,
+    pub(crate) encoded: &'a [u8],
     /// The hash of the names of its types, which the encoder has returned.
-    pub(super) types: Types,
+    pub(crate) types: Types,
 }
 
 impl<T: Serialize + DeserializeOwned> Original<'_, T> {

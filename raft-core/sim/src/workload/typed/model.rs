@@ -38,6 +38,7 @@ impl Model {
             let mut instance: Box<dyn StateMachine> = Box::new(machine());
             // After an error, the servers do not start either.
             drop(instance.durable().map(|database| database.open()));
+            instance.compare_order();
             instance
         });
         let show_command = show::<C>;

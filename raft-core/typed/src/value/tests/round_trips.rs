@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::decode;
 use crate::value::hash::reply_hash;
+use crate::value::order::Order;
 use crate::{Application, encode, encode_command, state};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,9 +51,10 @@ fn assert_comes_back<T: Clone + Debug + PartialEq + Serialize + DeserializeOwned
     assert_eq!(decode(&encode_command(&value).unwrap()).as_ref(), Ok(&value));
     assert_eq!(crate::decode(&encode(&value).unwrap()).as_ref(), Ok(&value));
     let mut stored = Vec::new();
-    state::write(&value, state::state_hash(&value), &mut stored).unwrap();
+    state::write(&value, Order::Compared, state::state_hash(&value, Order::Compared), &mut stored).unwrap();
     state::check_copy::<Plain<T>>(&mut &stored[..]).unwrap();
-    assert_eq!(state::read::<Plain<T>>(&mut &stored[..]).unwrap(), value);
+    // With an older active version, the state is searched for dropped data.
+    assert_eq!(state::read::<Plain<T>>(&mut &stored[..], 0).unwrap().0, value);
 }
 
 #[test]
@@ -139,7 +141,9 @@ fn the_format_and_its_hash_are_fixed() {
     let encoded = b"\xc8\x85value\xc7\x07\xe1\x00\x01\xf0\x01\xc3\xc6\xc0\xd8\x01\x09\xc4\0\0\0\0\xc9\xc9";
     assert_eq!(encode(&value).unwrap(), encoded);
     assert_eq!(reply_hash(encoded), 3_680_384_870_317_396_342);
-    assert!(state::read::<Plain<()>>(&mut &[1, 0, 0, 0, 0xc0][..]).unwrap_err().to_string().contains("another format"));
+    assert!(
+        state::read::<Plain<()>>(&mut &[1, 0, 0, 0, 0xc0][..], 1).unwrap_err().to_string().contains("another format")
+    );
 }
 
 proptest! {

@@ -1,0 +1,141 @@
+//! The hash of a state covers the order of lists, and never that of a set (fault A2).
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, LinkedList, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use raft_core::StateMachine as _;
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::json;
+
+use super::{Field, Wrapped, order_counts, value_hash};
+use crate::value::order::Order;
+use crate::{Application, Typed};
+
+fn list(bytes: Vec<u8>) -> Vec<u64> {
+    bytes.into_iter().map(u64::from).collect()
+}
+
+#[test]
+fn a2_the_order_of_each_kind_of_list_is_compared() {
+    assert!(order_counts(list));
+    assert!(order_counts(VecDeque::from));
+    assert!(order_counts(LinkedList::from_iter));
+    assert!(order_counts(|bytes| <[u64; 3]>::try_from(list(bytes)).unwrap()));
+    assert!(order_counts(|bytes| list(bytes).into_boxed_slice()));
+    assert!(order_counts(|bytes| Arc::<[u64]>::from(list(bytes))));
+    assert!(order_counts(|bytes| Cow::<[u64]>::Owned(list(bytes))));
+    assert!(order_counts(|bytes| json!({"a": [bytes]})));
+    assert_ne!(value_hash(&vec![None, Some(1)]), value_hash(&vec![Some(1), None]));
+    assert_ne!(value_hash(&vec![(); 1]), value_hash(&vec![(); 2]));
+}
+
+#[test]
+fn a2_the_order_of_a_nested_list_is_compared() {
+    #[derive(Serialize)]
+    struct Newtype(Vec<u64>);
+    #[derive(Serialize)]
+    enum Plain {
+        Newtype(Vec<u64>),
+        Tuple(u8, Vec<u64>),
+        Struct { list: Vec<u64> },
+    }
+    #[derive(Serialize)]
+    #[serde(tag = "kind", content = "content")]
+    enum Adjacent {
+        Newtype(Vec<u64>),
+        Tuple(u8, Vec<u64>),
+        Struct { list: Vec<u64> },
+    }
+    #[derive(Serialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Struct { list: Vec<u64> },
+    }
+    let field = |bytes| Field { value: list(bytes) };
+    assert!(order_counts(|bytes| vec![list(bytes)]));
+    assert!(order_counts(|bytes| Some(Box::new(field(bytes)))));
+    assert!(order_counts(|bytes| (0, [Arc::new(Mutex::new(list(bytes)))])));
+    assert!(order_counts(|bytes| HashMap::from([(1, field(bytes))])));
+    assert!(order_counts(|bytes| BTreeMap::from([(list(bytes), 1)])));
+    assert!(order_counts(|bytes| HashSet::from([list(bytes)])));
+    assert!(order_counts(|bytes| Newtype(list(bytes))));
+    assert!(order_counts(|bytes| Plain::Newtype(list(bytes))));
+    assert!(order_counts(|bytes| Plain::Tuple(0, list(bytes))));
+    assert!(order_counts(|bytes| Plain::Struct { list: list(bytes) }));
+    assert!(order_counts(|bytes| Adjacent::Newtype(list(bytes))));
+    assert!(order_counts(|bytes| Adjacent::Tuple(0, list(bytes))));
+    assert!(order_counts(|bytes| Adjacent::Struct { list: list(bytes) }));
+    assert!(order_counts(|bytes| Untagged::Struct { list: list(bytes) }));
+    assert!(order_counts(|bytes| Wrapped::Tagged(field(bytes))));
+    assert!(order_counts(|bytes| Wrapped::Flat { inner: field(bytes) }));
+}
+
+/// Stands for a set, whose items arrive in any order. It serializes itself as a copy of the type `T`.
+struct Converted<T>(T);
+
+impl<T: Serialize> Serialize for Converted<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
+    }
+}
+
+#[test]
+fn a2_the_order_of_a_set_is_not_compared_in_any_form() {
+    #[derive(Serialize)]
+    struct With(#[serde(serialize_with = "Serialize::serialize")] Vec<Vec<u64>>);
+    struct Iterated(Vec<u64>);
+    impl Serialize for Iterated {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_seq(self.0.iter())
+        }
+    }
+    struct Borrowed(Vec<u64>);
+    impl Serialize for Borrowed {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            let mut fields = serializer.serialize_struct("Borrowed", 1)?;
+            fields.serialize_field("items", &Vec::from_iter(&self.0))?;
+            fields.end()
+        }
+    }
+    assert!(!order_counts(|bytes| vec![HashSet::<u8>::from_iter(bytes)]));
+    assert!(!order_counts(BinaryHeap::from));
+    assert!(!order_counts(|bytes| With(vec![list(bytes)])));
+    assert!(!order_counts(|bytes| Iterated(list(bytes))));
+    assert!(!order_counts(|bytes| Borrowed(list(bytes))));
+    assert!(!order_counts(|bytes| vec![Converted(list(bytes))]));
+    assert!(!order_counts(|bytes| Converted(Some(list(bytes)))));
+    assert!(!order_counts(|bytes| Converted((0, list(bytes)))));
+    assert!(!order_counts(|bytes| Converted(vec![(0, list(bytes))])));
+    assert!(!order_counts(|bytes| Converted(BTreeMap::from([(0, list(bytes))]))));
+    assert!(!order_counts(|bytes| Converted(Field { value: list(bytes) })));
+    assert!(order_counts(|bytes| (Converted(vec![1]), Converted(Some(1)), list(bytes))), "a list after a copy");
+}
+
+#[test]
+fn a2_a_snapshot_records_whether_the_order_is_compared() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Queue(Vec<u64>);
+    impl Application for Queue {
+        type Command = ();
+        type Reply = ();
+        fn apply(&mut self, (): ()) {}
+    }
+    for order in [Order::Ignored, Order::Compared] {
+        let [mut one, mut other] = [[1, 2], [2, 1]].map(|jobs| Typed::new(Queue(jobs.into())));
+        if order == Order::Compared {
+            one.compare_order();
+            other.compare_order();
+        }
+        assert_eq!(one.digest() == other.digest(), order == Order::Ignored);
+
+        let snapshot = one.snapshot().into_bytes().unwrap();
+        assert_eq!(snapshot.windows(4).any(|bytes| bytes == b"app\x02"), order == Order::Ignored);
+        for previous in [Order::Ignored, Order::Compared] {
+            let mut restored = Typed { order: previous, ..other.clone() };
+            restored.restore(&mut snapshot[..].into()).unwrap();
+            assert_eq!(restored.digest(), one.digest());
+        }
+    }
+}
