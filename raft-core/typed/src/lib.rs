@@ -60,8 +60,9 @@
 //!   mark the new field with `#[serde(default, skip_serializing_if = "Option::is_none")]`.
 //!
 //! If a server can't decode a command, a variant or a value, it doesn't skip it. Instead, the server stops, reports
-//! which entry it couldn't decode and keeps its files. It does the same if its types would drop data from a command or a
-//! state, which serde does silently in types that use `tag`, `untagged`, `flatten` or `other`. There are two exceptions:
+//! which entry it couldn't decode and keeps its files. It does the same if its types would drop data from a command or
+//! a state, which serde does silently in types that use `tag`, `untagged`, `flatten` or `other`. There are two
+//! exceptions:
 //!
 //! * An old release drops unknown fields from a state that was written by a release with a higher version. This is what
 //!   makes a rollback possible, so don't use a new field until its version is active. A renamed field counts as new
@@ -86,11 +87,11 @@
 //! compared between releases with the same [`Application::VERSION`], so increase the version whenever you change the
 //! types in your state.
 //!
-//! In the state, the comparison covers the order of every `Vec`, `VecDeque`, `LinkedList`, array and slice, at any depth.
-//! It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and `tinyvec`, and for
-//! `serde_json::Value`. It ignores the order of other collections, such as `HashSet`, `HashMap` and `BinaryHeap`, and of
-//! all collections in replies. A cluster that was created by release 0.4.0 of this crate, or an earlier one, starts to
-//! compare the order when it next activates a version.
+//! In the state, the comparison covers the order of every `Vec`, `VecDeque`, `LinkedList`, array and slice, at any
+//! depth. It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and
+//! `tinyvec`, and for `serde_json::Value`. It ignores the order of other collections, such as `HashSet`, `HashMap` and
+//! `BinaryHeap`, and of all collections in replies. A cluster that was created by release 0.4.0 of this crate, or an
+//! earlier one, starts to compare the order when it next activates a version.
 //!
 //! A type that serializes itself as another type may be writing a set as a list, so the order inside it is ignored too.
 //! This applies to `into`, `serialize_with`, `transparent`, a `rename` on the type itself and the unnamed fields of an

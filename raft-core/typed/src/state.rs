@@ -10,8 +10,8 @@
 //! have, because they are unused until their version is active. This allows a rollback after the new release has taken
 //! a snapshot.
 //!
-//! The format also records whether the state hash covers the [order](Order) of lists. A cluster from release 0.4.0 keeps
-//! the format and the hash of that release until it activates a version. An initial state always has them.
+//! The format also records whether the state hash covers the [order](Order) of lists. A cluster from release 0.4.0
+//! keeps the format and the hash of that release until it activates a version. An initial state always has them.
 //!
 //! The two hashes describe the state at the snapshot's entry. A snapshot replaces the log, so [`check_copy`] first
 //! decodes it, and compares the result with them (fault S11).
@@ -83,11 +83,12 @@ pub(super) fn write<A: Application>(state: &A, order: Order, hash: u64, mut out:
     Ok(out.write_all([hash.to_le_bytes(), types.to_le_bytes()].as_flattened())?)
 }
 
-/// Decodes a state in which `version` is active, and returns it with the [`Order`] of its hash. Fails if that would lose
-/// data, unless a newer release has written the state.
+/// Decodes a state in which `version` is active, and returns it with the [`Order`] of its hash. Fails if that would
+/// lose data, unless a newer release has written the state.
 ///
-/// The search for data that serde has buffered and dropped needs the whole encoding in memory. It is skipped if `version`
-/// is this release's newest one and no older release has written the state, because the digest then covers the data.
+/// The search for data that serde has buffered and dropped needs the whole encoding in memory. It is skipped if
+/// `version` is this release's newest one and no older release has written the state, because the digest then covers
+/// the data.
 pub(super) fn read<A: Application>(encoded: &mut dyn Read, version: u32) -> Result<(A, Order)> {
     let stored = StoredState::<A>::read(encoded, |written_by| version.min(written_by) < A::VERSION)?;
 

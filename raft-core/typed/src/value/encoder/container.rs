@@ -21,8 +21,8 @@ pub(crate) struct Container<'e, 'a> {
 }
 
 impl<'e, 'a> Container<'e, 'a> {
-    /// Begins a container with `token`. The hash of a sequence ignores the order, so a list becomes a map from positions
-    /// to items.
+    /// Begins a container with `token`. The hash of a sequence ignores the order, so a list becomes a map from
+    /// positions to items.
     #[inline(always)]
     pub(super) fn open(encoder: &'e mut Encoder<'a>, token: Token<'_>, shape: Shape<'_>) -> Self {
         let scope = encoder.lists.enter(shape);
