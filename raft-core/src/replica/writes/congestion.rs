@@ -31,8 +31,8 @@ pub(crate) struct CongestionWindow {
     timed: Option<TimedCommit>,
     /// [`WriteCounts::accepted`] at the last update.
     accepted: u64,
-    /// The end of the last timed commit.
-    committed_at: Duration,
+    /// The last update at which commands were pending.
+    busy_at: Duration,
 }
 
 /// The bytes of commands that have passed through a server since its start.
@@ -112,13 +112,18 @@ impl CongestionWindow {
 
     /// Begins a measurement if commands have just arrived. Older ones have waited for an unknown time.
     fn time_new_commands(&mut self, counts: WriteCounts, now: Duration) {
-        let has_new_commands = counts.accepted > self.accepted && counts.pending > 0;
+        let has_new_commands = counts.accepted > self.accepted;
         self.accepted = counts.accepted;
+        if counts.pending == 0 {
+            return;
+        }
+        let pause = now.saturating_sub(self.busy_at);
+        self.busy_at = now;
         if !has_new_commands || self.timed.is_some() {
             return;
         }
         // The rate of an earlier load says nothing about this one.
-        if now.saturating_sub(self.committed_at) >= IDLE_TIME {
+        if pause >= IDLE_TIME {
             self.bytes = self.initial_bytes;
         }
         self.timed = Some(TimedCommit { started_at: now, at_start: counts, peak: counts.pending });
@@ -127,7 +132,6 @@ impl CongestionWindow {
     /// Derives the base delay and the window from a measurement that ends `now`. `committed` is the current
     /// [`WriteCounts::committed`], and `origins` is the number of servers that accept commands.
     fn adjust(&mut self, timed: TimedCommit, now: Duration, committed: u64, bounds: WindowBounds, origins: usize) {
-        self.committed_at = now;
         let delay = now.saturating_sub(timed.started_at);
         let size = self.size(bounds);
         let committed = usize::try_from(committed - timed.at_start.committed).unwrap_or(usize::MAX);
@@ -171,7 +175,7 @@ const LONG_DELAY: Duration = Duration::from_millis(16);
 /// The log is quiet during a commit if it gets at most the size of the largest command divided by this: 48 KiB by default.
 const QUIET_DIVISOR: usize = 64;
 
-/// Commands that follow the last commit by this time begin a new burst.
+/// A new burst begins when no command has been pending for this time.
 const IDLE_TIME: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -240,6 +244,7 @@ mod tests {
                     if let Some(timed) = window.take_committed(*counts) {
                         window.adjust(timed, now, counts.committed, BOUNDS, origins);
                     }
+                    window.time_new_commands(*counts, now);
                 }
             }
         }

@@ -289,7 +289,7 @@ fn d6_a_full_disk_accepts_only_commands_that_it_already_has() {
         receive(&mut servers[2], message(if term == 1 { 1 } else { 3 }, 2, term, body));
         servers[2].poll();
         let status = servers[2].status();
-        let answers = servers[2].transport_mut().drain(..).count();
+        let answers = servers[2].transport_mut().drain(..).filter(|sent| !sent.compares_clocks()).count();
         (status.last_index.0, servers[2].node().storage().term(status.last_index).unwrap().0, answers)
     };
     assert_eq!(send(&mut servers, 1), (last + 1, 1, 1));

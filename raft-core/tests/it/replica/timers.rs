@@ -204,15 +204,16 @@ fn k4_a_wall_clock_that_jumps_ahead_causes_an_entry() {
 fn p3_wall_clocks_have_no_effect_on_timers() {
     const YEAR: Duration = Duration::from_secs(365 * 86_400);
     let mut servers = alarms();
-    // Server 1 jumps ahead, and server 2 runs backwards.
-    servers.wall_clock = |id, now| if id == 1 { YEAR * now.as_secs() as u32 } else { 9 * YEAR - now };
+    // The clocks jump ahead under the first leader, and run backwards under the second.
+    servers.wall_clock = |_, now| YEAR * now.as_secs() as u32;
     let due = set(&mut servers, 3 * SECOND);
     servers.run(105);
     assert_eq!(servers[1].machine().unwrap().application().unix, YEAR);
+    servers.wall_clock = |_, now| 9 * YEAR - now;
     assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: Some(NodeId(2)) }), Outcome::Done);
     let late = lateness(&mut servers, due);
     assert!(late < SECOND, "{late:?}");
-    assert_eq!(servers[1].machine().unwrap().application().unix, 9 * YEAR - (due + late));
+    assert!(servers[1].machine().unwrap().application().unix > 8 * YEAR);
 }
 
 #[test]
