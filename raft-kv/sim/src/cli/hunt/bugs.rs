@@ -792,7 +792,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("LeaseHasNoTimer", "I21")
             .effect("The store reports only the deadlines of keys: in an idle cluster a lease never expires.")
             .in_file("raft-kv/src/machine/timers.rs")
-            .replace("self.next_lease_deadline().into_iter().chain(key).min()", "lease.and(key).or(key)"),
+            .replace("self.next_lease_deadline().into_iter().chain(key).min()", "key"),
         SeededBug::new("TimerWaitsForCommand", "I21")
             .effect("A leader appends no entry for a timer: in an idle cluster it never fires.")
             .in_file("raft-core/src/replica/writes.rs")
