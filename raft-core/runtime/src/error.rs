@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use raft_core::error::{Fault, GroupError, Obstacle, Refusal, StartError};
+use raft_core::error::{Fault, GroupError, InitRefusal, Obstacle, Refusal, StartError};
 use raft_core::machine::{ApplyStep, MachineCall};
 use raft_core::{GroupId, NodeId};
 pub(crate) use raft_typed::Cause;
@@ -62,6 +62,7 @@ impl Error {
             Self::NotApplied(Rejection::Refused(refusal)) => refusal.is_retryable(),
             // A second call on this handle would fail in the same way.
             Self::NotApplied(Rejection::Invalid { .. } | Rejection::Panicked { .. } | Rejection::DryRun { .. })
+            | Self::NotApplied(Rejection::Unfounded(_))
             | Self::Stopped(_) => false,
             // The request has had an effect, or may have one.
             Self::OutcomeUnknown | Self::Blocked(_) | Self::ReplyLost => false,
@@ -79,6 +80,9 @@ pub enum Rejection {
          cluster needs all of them"
     )]
     Timeout,
+    /// The servers refuse to found their cluster, because they were given different initial states.
+    #[error("no cluster can be created: {0}")]
+    Unfounded(InitRefusal),
     /// The server opens or repairs its storage.
     #[error("the server is restoring its files: try again")]
     Recovering,

@@ -116,6 +116,9 @@ pub struct Config {
     /// Settings of the application that must be equal on all servers. The library adds its own. Servers that differ in
     /// one of them refuse each other.
     pub shared_settings: SharedSettings,
+    /// A hash of the state that the application will write to the log of a new cluster. Servers only found a cluster if
+    /// they all have the same one. It has no effect once the cluster exists. Default: 0.
+    pub initial_state_hash: u64,
     /// Leader leases, with which a leader serves reads without contacting the other servers. Off by default.
     pub lease: Option<LeaderLease>,
     /// The [version](crate::StateMachine::versions) with which a new cluster begins, so that an older release can still
@@ -194,6 +197,7 @@ impl Config {
             waits_for_all_members: false,
             discovery_ticks: 100,
             shared_settings: SharedSettings::default(),
+            initial_state_hash: 0,
             lease: None,
             initial_version: None,
         }

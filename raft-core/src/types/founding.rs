@@ -90,6 +90,12 @@ pub enum InitRefusal {
          still no leader, finish that start with 0.4.0"
     )]
     UnfinishedStart(NodeId),
+    /// The server was given another [initial state](crate::Config::initial_state_hash) than the one that reports this.
+    #[error(
+        "server {0} was given another initial state than this server: restart them with the same one. To begin with \
+         existing data, `import` it into a new directory on one server, and let the others join"
+    )]
+    OtherInitialState(NodeId),
 }
 
 impl EmptyServer {

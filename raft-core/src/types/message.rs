@@ -212,6 +212,8 @@ pub struct Greeting {
     pub committed: (Term, LogIndex),
     /// The sender's report for the founding of a cluster, or the reason why it can't be a founder (`founding.rs`).
     pub report: Result<EmptyServer, InitRefusal>,
+    /// The sender's [`Config::initial_state_hash`](crate::Config::initial_state_hash).
+    pub initial_state_hash: u64,
     /// The first configuration that the sender's disk is named in, while its disks are promising it.
     pub proposal: Option<Proposal>,
 }

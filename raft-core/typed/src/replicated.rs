@@ -16,6 +16,8 @@ use super::{
 };
 use crate::command_digest::CommandDigest;
 use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
+use crate::value::hash::value_hash;
+use crate::value::order::Order;
 
 /// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. This trait is sealed:
 /// implement [`Application`], or wrap a [`Database`] in [`OnDisk`], or a state machine in [`Raw`].
@@ -72,6 +74,13 @@ pub trait Replicated: sealed::Sealed + Send + 'static {
         Ok(None)
     }
 
+    /// Returns the hash by which the founders of a cluster compare the state in their
+    /// [`initial_command`](Self::initial_command).
+    #[doc(hidden)]
+    fn initial_state_hash(&self) -> u64 {
+        0
+    }
+
     /// Whether the state machine still needs the [`initial_command`](Self::initial_command).
     #[doc(hidden)]
     fn lacks_initial_state(_machine: &Self::Machine) -> bool {
@@ -102,8 +111,8 @@ impl<A: Application + Sync> Replicated for A {
     type Machine = Sessions<Typed<A>>;
 
     fn machine(&self) -> Self::Machine {
-        // `self` may differ between servers and between starts, so it is only a placeholder. The state that counts
-        // arrives through the log, as the `initial_command` of one server.
+        // `self` may differ after a restart or on a server that joins, so it is only a placeholder. The state that
+        // counts arrives through the log, as the `initial_command` of one server.
         Sessions::new(Typed::without_initial_state(self.clone()), SessionLimits::default())
     }
 
@@ -130,6 +139,11 @@ impl<A: Application + Sync> Replicated for A {
 
     fn initial_command(&self) -> Result<Option<Vec<u8>>, TypedError> {
         Ok(Some([DIRECT_PREFIX, &encode_initial_state(self)?].concat()))
+    }
+
+    fn initial_state_hash(&self) -> u64 {
+        // Each process may build its lists in another order. That is harmless, because the log gets only one copy.
+        value_hash(self, Order::Ignored)
     }
 
     fn lacks_initial_state(machine: &Self::Machine) -> bool {

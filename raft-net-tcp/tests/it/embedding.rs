@@ -144,11 +144,16 @@ async fn members_leadership_and_snapshots_can_be_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn n10_another_initial_state_has_no_effect() {
+async fn n10_different_initial_states_are_refused_until_they_are_corrected() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(20, &[1, 2], &dir);
     let start = async |at: usize, count| raft_net_tcp::start(options[at].clone(), Counter { count }).await.unwrap();
     let (one, two) = tokio::join!(start(0, 100), start(1, 200));
+    let error = two.write(CounterCommand::Add(1)).await.unwrap_err().to_string();
+    assert!(error.contains("server 1 was given another initial state") && error.contains("`import`"), "{error}");
+
+    one.shutdown().await.unwrap();
+    let one = start(0, 200).await;
     assert_eq!(two.read(|counter| counter.count).await.unwrap(), 200);
     assert_eq!(one.write(CounterCommand::Add(1)).await.unwrap(), 201);
     for raft in [one, two] {

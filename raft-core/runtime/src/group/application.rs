@@ -20,6 +20,8 @@ pub(crate) struct AnyApplication {
     pub(super) application_type: ApplicationType,
     /// The command that writes the initial state to the log of a new cluster, if the state machine needs one.
     pub(super) initial_command: Option<Vec<u8>>,
+    /// The hash of that state, which all founders of a cluster must share.
+    pub(super) initial_state_hash: u64,
     pub(crate) factory: Arc<dyn MachineFactory>,
 }
 
@@ -58,9 +60,10 @@ impl AnyApplication {
     /// Erases the type of `initial`. Fails if the initial state cannot be encoded.
     pub(crate) fn new<A: Replicated>(initial: A) -> Result<Self, ServerError> {
         let initial_command = initial.initial_command().map_err(|error| ServerError::InitialState(Arc::new(error)))?;
+        let initial_state_hash = initial.initial_state_hash();
         // The threads of a pool use the value, which need not be `Sync`.
         let factory = Arc::new(Mutex::new(initial));
-        Ok(Self { application_type: ApplicationType::of::<A>(), initial_command, factory })
+        Ok(Self { application_type: ApplicationType::of::<A>(), initial_command, initial_state_hash, factory })
     }
 }
 

@@ -46,7 +46,8 @@ impl<A> Raft<A> {
     /// the server. On a [`Host`](crate::Host), use [`create`](crate::Host::create) instead.
     ///
     /// # Errors
-    /// A listed server doesn't respond within about three seconds, or has a different list. See [`InitError`].
+    /// A listed server doesn't respond within about three seconds, or has a different list or initial state. See
+    /// [`InitError`].
     pub async fn init(&self) -> Result<bool, InitError> {
         self.finish_init(self.inbox.begin_init(None).await).await
     }

@@ -8,6 +8,7 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::time::Duration;
 
+use raft_core::error::InitRefusal;
 use raft_core::error::StorageError;
 use raft_core::internals::{BackupReceiver, Proposal, StalledFounding};
 use raft_core::status::Status;
@@ -63,6 +64,10 @@ pub trait ServerView {
     /// See [`Node::stalled_founding`](raft_core::Node::stalled_founding).
     #[doc(hidden)]
     fn stalled_founding(&self) -> Option<StalledFounding>;
+
+    /// See [`Node::initial_state_conflict`](raft_core::Node::initial_state_conflict).
+    #[doc(hidden)]
+    fn initial_state_conflict(&self) -> Option<InitRefusal>;
 
     /// See [`Replica::stand_in`].
     #[doc(hidden)]
@@ -131,6 +136,10 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
 
     fn stalled_founding(&self) -> Option<StalledFounding> {
         self.node().stalled_founding()
+    }
+
+    fn initial_state_conflict(&self) -> Option<InitRefusal> {
+        self.node().initial_state_conflict()
     }
 
     fn stand_in(&mut self, proposal: Proposal) {

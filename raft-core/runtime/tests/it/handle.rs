@@ -1,6 +1,6 @@
 //! Each method of the handle works on a follower, and a server starts again after it has stopped.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::error::Refusal;
@@ -150,16 +150,6 @@ async fn restarted_servers_keep_their_data_and_need_join_only_once() {
     cluster.restart(1).await;
     assert_eq!(second.write(Command::Push(3)).await.unwrap(), 3);
     assert_eq!(journal(&cluster.server(1)).await, [1, 2, 3]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_first_initial_state_counts_on_all_servers() {
-    let calls = Mutex::new(0..);
-    let cluster = TestCluster::start(3, move || Journal(vec![calls.lock().unwrap().next().unwrap()])).await;
-    assert_eq!(journal(&cluster.server(2)).await, [1]);
-    for id in [1, 3] {
-        wait_until("the state is the same", async || journal(&cluster.server(id)).await == [1]).await;
-    }
 }
 
 #[tokio::test]

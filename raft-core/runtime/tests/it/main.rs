@@ -12,6 +12,7 @@ mod handle;
 mod hosts;
 mod imports;
 mod init;
+mod initial_states;
 mod latency;
 mod lost_disks;
 mod migrations;

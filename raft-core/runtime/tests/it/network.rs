@@ -30,6 +30,16 @@ struct Link {
 impl Network {
     /// Starts a server on its disk. It lists the servers 1 to 3, unless `change` gives it another list.
     pub(crate) async fn start(&self, id: u32, change: impl FnOnce(&mut RaftOptions)) -> Raft<Journal> {
+        self.start_as(id, Journal::default(), change).await
+    }
+
+    /// Like `start`, with this initial state.
+    pub(crate) async fn start_as(
+        &self,
+        id: u32,
+        initial: Journal,
+        change: impl FnOnce(&mut RaftOptions),
+    ) -> Raft<Journal> {
         let mut options = virtual_options(id, 3);
         change(&mut options);
         let disk = self.disks.lock().unwrap().entry(id).or_default().clone();
@@ -39,7 +49,7 @@ impl Network {
             network.inboxes.lock().unwrap().insert(id.to_string(), inbox);
             Ok(Link { network, peers: BTreeMap::new() })
         };
-        Raft::builder(options).storage(storage).transport(transport).start(Journal::default()).await.unwrap()
+        Raft::builder(options).storage(storage).transport(transport).start(initial).await.unwrap()
     }
 
     /// Stops a server if it runs, and starts it with an empty disk.

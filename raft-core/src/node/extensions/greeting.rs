@@ -188,7 +188,10 @@ impl<S: Storage> Node<S> {
         }
         self.peers.accept(from);
 
-        self.advance_founding(greeting.proposal.clone());
+        // A proposal only passes between servers with the same initial state, even if a report was out of date.
+        if greeting.initial_state_hash == self.config.initial_state_hash {
+            self.advance_founding(greeting.proposal.clone());
+        }
         if has_data && self.is_empty() {
             self.on_cluster_found(from, greeting);
         }
@@ -206,6 +209,9 @@ impl<S: Storage> Node<S> {
             // A transport authenticates the sender, so a report counts only for that server.
             Ok(server) if server.id != from => return self.drop_message(from, PeerFault::Misrouted),
             Ok(_) if has_other_setting => Err(InitRefusal::OtherSettings(from)),
+            Ok(_) if greeting.initial_state_hash != self.config.initial_state_hash => {
+                Err(InitRefusal::OtherInitialState(from))
+            }
             report => report.clone(),
         };
         let is_listed = self.configurations.current().is_member(from) || self.config.addresses.contains_key(&from);
@@ -276,6 +282,7 @@ impl<S: Storage> Node<S> {
             settings: self.settings.values().clone(),
             committed: self.last_committed(),
             report: self.report_empty(),
+            initial_state_hash: self.config.initial_state_hash,
             proposal: self.founding.proposal.clone(),
         }
     }

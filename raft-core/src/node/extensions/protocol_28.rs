@@ -99,6 +99,7 @@ impl<S: Storage> Node<S> {
             settings: old.settings.clone(),
             committed: Default::default(),
             report: Err(if old.is_empty { InitRefusal::OlderRelease(from) } else { InitRefusal::NotEmpty(from) }),
+            initial_state_hash: 0,
             proposal: None,
         };
         self.on_greeting(message, &greeting)

@@ -303,6 +303,28 @@ fn m12_a_server_that_cannot_greet_does_not_count_as_absent() {
     assert!(cluster.node(1).stalled_founding().is_some());
 }
 
+#[test]
+fn n10_nobody_stands_in_for_a_server_that_has_reported_another_initial_state() {
+    let mut cluster = new_cluster(|config| config.initial_state_hash = u64::from(config.id == NodeId(3)));
+    cluster.run(2 * DISCOVERY_TICKS);
+    let conflict = InitRefusal::OtherInitialState(NodeId(3));
+    assert_eq!((obstacles(&cluster, 1), log_lengths(&cluster)), (vec![Notice::FoundingBlocked(conflict)], [0; 3]));
+
+    cluster.down.insert(3);
+    cluster.run(2 * DISCOVERY_TICKS);
+    assert_eq!(cluster.node(1).initial_state_conflict(), Some(conflict));
+    assert!(cluster.node(1).stalled_founding().is_none());
+}
+
+#[test]
+fn n10_a_server_with_another_initial_state_does_not_promise_a_proposal() {
+    let mut cluster = new_cluster(|config| config.initial_state_hash = u64::from(config.id == NodeId(3)));
+    cluster.step(1, Event::StandIn(Box::new(proposal([1, 2, 3]))));
+    cluster.run(DISCOVERY_TICKS);
+    let held = greeting_of_1(&mut cluster).proposal.unwrap();
+    assert_eq!((held.next_disk(), log_lengths(&cluster)), (Some((NodeId(3), Incarnation(3))), [0; 3]));
+}
+
 /// Server 1 has lost its disk, lists only itself, and has founded a second cluster that has committed `y`.
 fn with_second_cluster() -> Cluster {
     let mut cluster = with_data();

@@ -207,7 +207,9 @@ fn greeting() -> impl Strategy<Value = Event> {
         |((from, report), lineage, (is_response, is_empty), receiver, committed, proposal)| {
             let mut settings = SharedSettings::default();
             settings.set("incarnations", "on");
-            let greeting = Greeting { is_response, is_empty, receiver, settings, committed, report, proposal };
+            let initial_state_hash = 0;
+            let greeting =
+                Greeting { is_response, is_empty, receiver, settings, committed, report, initial_state_hash, proposal };
             let message = Message::new(NodeId(from), NodeId(1), Term(0), Body::Greeting(Box::new(greeting)));
             Event::Message(Message {
                 lineage: LineageId(lineage),

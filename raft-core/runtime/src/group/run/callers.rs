@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::mem::take;
 use std::time::Instant;
 
-use raft_core::error::Refusal;
+use raft_core::error::{InitRefusal, Refusal};
 use raft_core::machine::Position;
 use raft_core::replica::RequestId;
 use raft_core::{Bytes, LogIndex};
@@ -43,6 +43,9 @@ pub(super) struct Callers {
     /// `Some` while the server is unavailable. The requests of remote clients then end with this refusal, so that they
     /// try another server.
     pub(super) refusal: Option<Refusal>,
+    /// `Some` while different initial states prevent the founding. Requests still wait, because the operator may be
+    /// correcting that, but they then fail with this reason instead of a timeout.
+    pub(super) initial_state_conflict: Option<InitRefusal>,
     /// The time of the last tick.
     now: Instant,
     /// Whether this server had a leader at the last tick.
@@ -75,6 +78,7 @@ impl Callers {
             has_submitted_initial_state: false,
             last_progress: now,
             refusal: None,
+            initial_state_conflict: None,
             now,
             has_leader: false,
         }
@@ -238,6 +242,7 @@ impl Callers {
             last_progress: self.last_progress,
             has_leader: self.has_leader,
             refusal: self.refusal,
+            initial_state_conflict: self.initial_state_conflict,
         }
     }
 }
@@ -250,6 +255,7 @@ struct TimeLimits {
     last_progress: Instant,
     has_leader: bool,
     refusal: Option<Refusal>,
+    initial_state_conflict: Option<InitRefusal>,
 }
 
 impl TimeLimits {
@@ -269,8 +275,9 @@ impl TimeLimits {
 
     /// Rejects an overdue request. The request must have had no effect, because the caller may then repeat it.
     fn expire<T>(self, caller: Waiting<T>) {
-        let rejection = match self.refusal {
-            Some(refusal) if caller.is_remote() => Rejection::Refused(refusal),
+        let rejection = match (self.refusal, self.initial_state_conflict) {
+            (Some(refusal), _) if caller.is_remote() => Rejection::Refused(refusal),
+            (_, Some(conflict)) if !caller.is_remote() => Rejection::Unfounded(conflict),
             _ => Rejection::Timeout,
         };
         caller.finish(Err(rejection.into()));

@@ -37,7 +37,8 @@ impl<S: Storage + 'static> Run<S> {
         let result = self.replica.init(init.members.as_ref());
         let patience = self.shared.options.report_timeout().min(init.caller.timeout.unwrap_or_default());
         let has_time = self.shared.now().saturating_duration_since(init.caller.since) < patience;
-        if matches!(result, Err(InitRefusal::Silent(_))) && has_time {
+        // A server may just have been restarted with the right initial state, and not have reported it yet.
+        if matches!(result, Err(InitRefusal::Silent(_) | InitRefusal::OtherInitialState(_))) && has_time {
             self.callers.unbegun_inits.push(init);
         } else {
             init.caller.finish(Ok(result));
