@@ -272,7 +272,10 @@ fn count(len: usize) -> u64 {
 }
 
 /// The newest version of the commands, replies and snapshots.
-const VERSION: u32 = 1;
+///
+/// Version 2 has the same ones as version 1. Its activation raises the
+/// [limit on sessions](raft_typed::session::SessionLimits::default), which release 0.4.0 would not do.
+const VERSION: u32 = 2;
 
 #[cfg(test)]
 mod revision_model;

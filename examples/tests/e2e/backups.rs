@@ -343,6 +343,10 @@ impl StateMachine for OtherMachine {
     fn digest(&self) -> Digest {
         Digest([0; 32])
     }
+
+    fn versions(&self) -> raft_core::machine::Versions {
+        raft_kv::KvMachine::default().versions()
+    }
 }
 
 #[test]

@@ -39,6 +39,7 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
         restart(&mut cluster, 1, &old);
 
         (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
+        assert_eq!(session_limit(&cluster, 1), 4096, "the old release could no longer agree");
         cluster.client(1, &["--timeout=60s", "activate", &version]).ok();
         is_done.store(true, Ordering::Relaxed);
         let written = writer.join().unwrap();
@@ -46,6 +47,7 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
         written
     });
     assert!(written > 0);
+    assert_eq!(session_limit(&cluster, 1), 65_536);
     cluster.assert_stored("--timeout=30s", (0..=written).map(|n| (n, n)));
 
     cluster.kill(1);
@@ -215,6 +217,27 @@ fn a_server_refuses_files_of_the_previous_format() {
     before.iter().for_each(|(name, bytes)| std::fs::write(dir.join(name), bytes).unwrap());
     run_program(&mut cluster.server_command(1), "").code(1).logs("use the release that wrote it");
     assert!(contents(&dir) == before, "the files have changed");
+}
+
+#[test]
+fn a_new_store_has_room_for_more_sessions_than_connections() {
+    let cluster = Cluster::start(1);
+    cluster.client(1, &["put", "0", "0"]).ok();
+    assert_eq!(session_limit(&cluster, 1), 65_536);
+}
+
+/// Returns the limit on sessions in a new snapshot of this server.
+fn session_limit(cluster: &Cluster, id: u16) -> u32 {
+    const SESSIONS_MAGIC: &[u8] = b"session\x04";
+    let applied = status(cluster, id)["applied"].as_u64().unwrap();
+    let snapshot = wait_for("a current snapshot", || {
+        cluster.client(1, &["snapshot"]);
+        let paths = std::fs::read_dir(cluster.server_dir(id)).unwrap().map(|file| file.unwrap().path());
+        let index_of = |path: &Path| path.file_name()?.to_str()?.strip_prefix("snapshot-")?.parse::<u64>().ok();
+        paths.filter(|path| index_of(path) >= Some(applied)).find_map(|path| std::fs::read(path).ok())
+    });
+    let start = snapshot.windows(SESSIONS_MAGIC.len()).position(|bytes| bytes == SESSIONS_MAGIC).unwrap();
+    u32::from_le_bytes(*snapshot[start + SESSIONS_MAGIC.len()..].first_chunk().unwrap())
 }
 
 /// The folders with the programs of the old release and of the new one.

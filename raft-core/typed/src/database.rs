@@ -282,7 +282,7 @@ impl<D: Database> OnDisk<D> {
     /// Returns the rows of the changed sessions, and the head row with `position`. They count as stored from now on, so
     /// the caller must write them.
     fn changed_metadata_rows(&mut self, position: &[u8]) -> impl Iterator<Item = MetadataRow> + use<D> {
-        let mut changed = self.stored_sessions.changes(&self.sessions);
+        let mut changed = self.stored_sessions.changes(&mut self.sessions);
         changed.push(Head::to_row(position, self.command_digest.hash, &self.sessions, &self.stored_sessions));
         changed.into_iter()
     }
@@ -399,8 +399,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
         self.command_digest.hash = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         self.sessions = sessions;
 
-        // The stored rows describe the old state. Without them, every restored session counts as changed, and is
-        // written.
+        // The stored rows describe the old state. Every restored session counts as changed, and gets a new slot.
         self.stored_sessions = SessionSlots::default();
         let metadata_rows = self.changed_metadata_rows(snapshot.position());
         let restored = self.connection.call(|database| database.restore(snapshot, metadata_rows));
@@ -432,6 +431,10 @@ impl<D: Database> StateMachine for OnDisk<D> {
 
     fn migrate(&mut self, version: u32) {
         drop(self.connection.change(|database| database.migrate(version)));
+    }
+
+    fn compare_order(&mut self) {
+        self.sessions.raise_limit();
     }
 
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {

@@ -33,17 +33,17 @@
 //!
 //! Servers wrap their state machine in [`Sessions`], and the clients of `raft-net-tcp` number their writes.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use crate::codec;
 
 pub(crate) mod command;
+mod idle_order;
+mod limits;
 mod machine;
 mod stored;
 mod stored_reply;
@@ -51,6 +51,9 @@ pub(crate) mod writer;
 
 pub use command::DIRECT_PREFIX;
 pub(crate) use command::{OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, session_id};
+use idle_order::IdleOrder;
+pub use limits::SessionLimits;
+use limits::TOTAL_REPLY_BYTES_MAX;
 pub use machine::Sessions;
 use stored::StoredSession;
 use stored_reply::StoredReply;
@@ -58,23 +61,6 @@ use stored_reply::StoredReply;
 use raft_core::error::RestoreError;
 use raft_core::machine::{CommandNeeds, Position, SnapshotReader};
 use raft_core::mark;
-
-/// Limits on the memory of sessions. They are part of the replicated state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct SessionLimits {
-    /// The maximum number of open sessions; 0 counts as 1. Opening one more expires the least recently used one.
-    pub sessions_max: u32,
-    /// The maximum size of the stored replies per session, at most 16 MiB. The newest reply is always stored.
-    pub reply_bytes_max: u32,
-}
-
-impl Default for SessionLimits {
-    /// 4096 sessions with 1 MiB of replies each.
-    fn default() -> Self {
-        Self { sessions_max: 4096, reply_bytes_max: 1 << 20 }
-    }
-}
 
 /// The server's side of a session: the writes of one client that were applied, with their replies.
 #[derive(Clone, Debug)]
@@ -97,10 +83,6 @@ pub struct Session {
 /// The place of a command in the log: the index of its entry, and its number in this entry.
 type CommandPosition = (u64, u32);
 
-/// Identifies the state of a session, so that `OnDisk` can see whether it must store the session again. It consists of
-/// the last use, and of the size of the replies, which shrinks without a use if other sessions need the memory.
-pub(crate) type SessionChange = (CommandPosition, usize);
-
 /// The open sessions. They are part of the replicated state.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionTable {
@@ -112,6 +94,13 @@ pub(crate) struct SessionTable {
     /// The size of the stored replies of all sessions. Invariant: it exceeds [`TOTAL_REPLY_BYTES_MAX`] by at most one
     /// reply.
     reply_bytes: usize,
+    /// The order in which sessions expire.
+    expiry_order: IdleOrder,
+    /// The order in which sessions lose their replies.
+    discard_order: IdleOrder,
+    /// The ids of the sessions that were opened, changed or removed since [`take_changed`](Self::take_changed). `None`
+    /// until its first call, because only a database needs them.
+    changed: Option<BTreeSet<u64>>,
 }
 
 impl Session {
@@ -140,11 +129,6 @@ impl Session {
     /// Encodes this session for a snapshot or a metadata row. [`SessionTable::decode`] reads it.
     pub(crate) fn encode(&self, id: u64) -> Vec<u8> {
         codec::encode(&StoredSession::of(id, self))
-    }
-
-    /// Returns a value that differs after each change of this session.
-    pub(crate) fn last_change(&self) -> SessionChange {
-        (self.last_used, self.reply_bytes)
     }
 
     /// Stores the reply to write `number`. `index` is its place in `replies` that keeps the numbers in order.
@@ -190,35 +174,39 @@ impl Session {
 }
 
 impl SessionTable {
-    /// The needs of [`open`](Self::open). Its work is the search for the least recently used session: 64 KiB are 16
-    /// bytes for each of the 4096 sessions of the default limit.
+    /// The needs of [`open`](Self::open).
     ///
     /// Opening a session does not count as growth. Sessions have their own memory limits, and a client needs one to
     /// delete data when the state is at its quota.
     const OPEN_NEEDS: CommandNeeds = {
         let mut needs = CommandNeeds::of_version(1);
-        needs.work = 64 << 10;
         needs.may_grow = false;
         needs
     };
 
     /// Creates a table without sessions.
     pub(crate) fn new(limits: SessionLimits) -> Self {
-        Self { limits, opened: 0, open: BTreeMap::new(), reply_bytes: 0 }
+        Self {
+            limits,
+            opened: 0,
+            open: BTreeMap::new(),
+            reply_bytes: 0,
+            expiry_order: IdleOrder::default(),
+            discard_order: IdleOrder::default(),
+            changed: None,
+        }
     }
 
-    /// Returns the work that all calls of [`open`](Self::open) have caused, as a wrapping counter.
-    fn work_done(&self) -> u64 {
-        // Only a full table is searched, and each search expires one session.
-        let expired = self.opened.saturating_sub(self.open.len() as u64);
-        expired.wrapping_mul(Self::OPEN_NEEDS.work as u64)
+    /// Raises the limit on sessions. Every server must call this at the same entry.
+    pub(crate) const fn raise_limit(&mut self) {
+        self.limits = self.limits.raised();
     }
 
     /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
     pub(crate) fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
-        while self.open.len() >= sessions_max(self.limits) {
-            let least_recently_used = self.open.iter().min_by_key(|(_, session)| session.last_used);
-            let Some((&oldest, _)) = least_recently_used else { break };
+        while self.open.len() >= self.limits.sessions()
+            && let Some(oldest) = self.expiry_order.pop(&self.open, |_| true)
+        {
             mark!(SessionEvicted);
             self.remove(oldest);
         }
@@ -229,6 +217,7 @@ impl SessionTable {
         if self.open.contains_key(&session) {
             return malformed("the id of the session is in use: draw another nonce");
         }
+        self.record_use(session, at);
         self.insert(session, Session::new(client, command_position(at), 0));
         encoded(&SessionReply::SessionOpened { session })
     }
@@ -256,6 +245,8 @@ impl SessionTable {
         if self.reply_bytes > TOTAL_REPLY_BYTES_MAX {
             self.limit_total_replies();
         }
+
+        self.record_use(request.session, at);
 
         // The session of another client counts as missing, so that nobody can read its replies or use up its numbers.
         let session = self.open.get_mut(&request.session).filter(|session| session.client == request.client);
@@ -295,7 +286,7 @@ impl SessionTable {
         self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
 
         // The new reply stays even if it alone exceeds the limit, because the client has not received it yet.
-        let bytes_max = reply_bytes_max(self.limits);
+        let bytes_max = self.limits.reply_bytes();
         if session.reply_bytes > bytes_max {
             let freed = session.limit_replies(bytes_max, Some(request.number));
             self.reply_bytes = self.reply_bytes.saturating_sub(freed);
@@ -345,14 +336,34 @@ impl SessionTable {
             sessions.insert(stored.id, Session::from_stored(limits, stored).map_err(RestoreError::new)?);
         }
 
-        if sessions.open.len() > sessions_max(limits) || count > opened {
+        if sessions.open.len() > limits.sessions() || count > opened {
             return Err(RestoreError::new("more sessions than were opened, or than its limit allows"));
         }
         Ok(sessions)
     }
 
-    pub(crate) fn contains(&self, id: u64) -> bool {
-        self.open.contains_key(&id)
+    pub(crate) fn get(&self, id: u64) -> Option<&Session> {
+        self.open.get(&id).map(Arc::as_ref)
+    }
+
+    /// Returns the ids of the sessions that may have changed since the last call, including those that have expired. The
+    /// first call returns all sessions.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<u64> {
+        self.changed.replace(BTreeSet::new()).unwrap_or_else(|| self.open.keys().copied().collect())
+    }
+
+    #[inline]
+    fn record_use(&mut self, id: u64, at: &Position) {
+        self.expiry_order.record_use(command_position(at));
+        self.discard_order.record_use(command_position(at));
+        self.record_change(id);
+    }
+
+    #[inline]
+    fn record_change(&mut self, id: u64) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(id);
+        }
     }
 
     fn insert(&mut self, id: u64, session: Session) {
@@ -363,33 +374,23 @@ impl SessionTable {
     fn remove(&mut self, id: u64) {
         if let Some(session) = self.open.remove(&id) {
             self.reply_bytes = self.reply_bytes.saturating_sub(session.reply_bytes);
+            self.record_change(id);
         }
     }
 
     /// Discards all replies of the least recently used sessions, until the rest fits into [`TOTAL_REPLY_BYTES_MAX`].
     /// The sessions stay open.
     fn limit_total_replies(&mut self) {
-        // One large reply may displace those of thousands of sessions. A heap avoids a search of the whole table for
-        // each of them (fault P6).
-        let with_replies = self.open.iter().filter(|(_, session)| session.reply_bytes > 0);
-        let mut by_age: BinaryHeap<_> = with_replies.map(|(id, session)| Reverse((session.last_used, *id))).collect();
         while self.reply_bytes > TOTAL_REPLY_BYTES_MAX
-            && let Some(Reverse((_, id))) = by_age.pop()
+            && let Some(id) = self.discard_order.pop(&self.open, |session| session.reply_bytes > 0)
             && let Some(oldest) = self.open.get_mut(&id)
         {
             let freed = Arc::make_mut(oldest).limit_replies(0, None);
             self.reply_bytes = self.reply_bytes.saturating_sub(freed);
+            self.record_change(id);
         }
     }
 }
-
-/// The limit on the replies of all sessions together. With the default limits alone, they could take 4 GiB. Usually far
-/// less is stored, because clients acknowledge replies with their next write.
-const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
-
-/// The highest effective [`SessionLimits::reply_bytes_max`]. A snapshot stores each session as one value, which must
-/// stay well below the codec's limit of 64 MiB.
-const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
 
 fn malformed(what: &'static str) -> Bytes {
     encoded(&SessionReply::Malformed { what: what.into() })
@@ -403,16 +404,6 @@ fn stale() -> Bytes {
 
 fn encoded(reply: &SessionReply<()>) -> Bytes {
     codec::encode(reply).into()
-}
-
-/// Returns the effective limit on the number of sessions, which is at least 1.
-fn sessions_max(limits: SessionLimits) -> usize {
-    usize::try_from(limits.sessions_max.max(1)).unwrap_or(usize::MAX)
-}
-
-/// Returns the effective limit on the replies of one session.
-fn reply_bytes_max(limits: SessionLimits) -> usize {
-    usize::try_from(limits.reply_bytes_max.min(REPLY_BYTES_LIMIT_MAX)).unwrap_or(usize::MAX)
 }
 
 fn command_position(at: &Position) -> CommandPosition {

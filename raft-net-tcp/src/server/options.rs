@@ -53,7 +53,7 @@ pub struct ConnectionLimits {
     /// left for twice this number on ports of your own.
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. A client needs one per group. Beyond this number, the client with the
-    /// most connections loses an idle one.
+    /// most connections loses an idle one. Up to 65,536 clients can write to a group at the same time.
     pub clients_max: usize,
     /// Connections on a further port, such as that for Redis clients.
     pub port_clients_max: usize,

@@ -91,7 +91,9 @@ impl FakePeer {
     }
 
     fn receive(&mut self) -> Vec<Message> {
-        self.receive_all().into_iter().filter(|message| !message.body.is_greeting()).collect()
+        // The server also greets its peers by itself, and asks for their versions.
+        let is_response = |message: &Message| !message.body.is_greeting() && !matches!(message.body, Body::Cluster(_));
+        self.receive_all().into_iter().filter(is_response).collect()
     }
 
     fn receive_all(&mut self) -> Vec<Message> {

@@ -13,8 +13,10 @@ use raft_runtime::{
     StorageContext, TestCluster,
 };
 use raft_typed::codec;
+use raft_typed::internals::SessionReply;
 
 use crate::hosts::Disks;
+use crate::sessions::{open_sessions, write_in_session};
 use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, virtual_network, virtual_options, wait_until};
 
 /// The file of a database. Only one connection can have it open.
@@ -212,6 +214,15 @@ async fn s12_a_restart_applies_nothing_again_and_a_new_server_gets_a_snapshot() 
     let new = cluster.add_server().await.with_timeout(PATIENCE);
     assert_eq!(new.read(Table::rows).await.unwrap(), rows);
     assert_eq!([1, 2].map(|id| file(NodeId(id)).lock().unwrap().applied), [rows.len() as u64, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_database_keeps_more_than_4096_sessions_across_a_restart() {
+    let (mut cluster, _) = start(1).await;
+    open_sessions(&cluster.server(1), 4096).await;
+    let restarted = cluster.restart(1).await;
+    open_sessions(&restarted, 1).await;
+    assert!(matches!(write_in_session(&restarted, 1, &7_u64).await, SessionReply::Done { .. }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,6 +18,7 @@ mod lost_disks;
 mod migrations;
 mod network;
 mod random_faults;
+mod sessions;
 mod support;
 mod syncs;
 mod versions;

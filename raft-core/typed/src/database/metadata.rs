@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MetadataRow;
 use crate::codec;
-use crate::session::{SessionChange, SessionLimits, SessionTable};
+use crate::session::{SessionLimits, SessionTable};
 
 /// Row 0: all metadata except the sessions themselves.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,11 +33,11 @@ pub(super) struct Head {
     slots: u32,
 }
 
-/// Tracks which slot has which session, and in which state.
+/// Tracks which slot has which session.
 #[derive(Debug, Default)]
 pub(super) struct SessionSlots {
-    /// For each session id: the slot of the session, and the last change that this slot contains.
-    stored: BTreeMap<u64, (u32, SessionChange)>,
+    /// The slot of each session, by its id.
+    stored: BTreeMap<u64, u32>,
     /// The empty slots.
     free: Vec<u32>,
     /// The number of slots, including the empty ones.
@@ -61,22 +61,22 @@ impl Head {
 
 impl SessionSlots {
     /// Returns the slots that differ from `sessions`, with their new content. They count as written from now on.
-    pub(super) fn changes(&mut self, sessions: &SessionTable) -> Vec<MetadataRow> {
+    pub(super) fn changes(&mut self, sessions: &mut SessionTable) -> Vec<MetadataRow> {
+        let ids = sessions.take_changed();
         let mut changed = BTreeMap::new();
 
         // Empty the slots of expired sessions first, so that new sessions can reuse them in the same commit.
-        for (_, (slot, _)) in self.stored.extract_if(.., |id, _| !sessions.contains(*id)) {
-            self.free.push(slot);
-            changed.insert(slot, Vec::new());
+        for id in ids.iter().filter(|id| sessions.get(**id).is_none()) {
+            if let Some(slot) = self.stored.remove(id) {
+                self.free.push(slot);
+                changed.insert(slot, Vec::new());
+            }
         }
 
-        for (id, session) in sessions.iter() {
-            let slot = match self.stored.get(&id) {
-                Some((_, stored)) if *stored == session.last_change() => continue,
-                Some((slot, _)) => *slot,
-                None => self.allocate_slot(),
-            };
-            self.stored.insert(id, (slot, session.last_change()));
+        for id in ids {
+            let Some(session) = sessions.get(id) else { continue };
+            let slot = self.stored.get(&id).copied().unwrap_or_else(|| self.allocate_slot());
+            self.stored.insert(id, slot);
             changed.insert(slot, session.encode(id));
         }
         changed.into_iter().collect()
@@ -121,11 +121,11 @@ pub(super) fn decode(metadata_rows: Vec<MetadataRow>) -> Result<(Option<Head>, S
     let mut encoded = by_id.values().map(|(_, row)| Bytes::copy_from_slice(row));
     let mut reader = SnapshotReader::new(|| Ok(encoded.next().unwrap_or_default()));
     let sessions = SessionTable::decode(head.limits, head.opened, by_id.len() as u64, &mut reader);
-    let sessions = sessions.map_err(|error| format!("a metadata row of the library is damaged: {}", error.what))?;
+    let mut sessions = sessions.map_err(|error| format!("a metadata row of the library is damaged: {}", error.what))?;
 
-    // Both are sorted by id, so each session is paired with its own row.
-    let with_rows = sessions.iter().zip(by_id.values());
-    let stored = with_rows.map(|((id, session), (slot, _))| (id, (*slot, session.last_change()))).collect();
+    // The rows have all of these sessions, so the next commit need not write them.
+    sessions.take_changed();
+    let stored = by_id.iter().map(|(id, (slot, _))| (*id, *slot)).collect();
     let slots = head.slots;
     Ok((Some(head), sessions, SessionSlots { stored, free, slots }))
 }
@@ -154,7 +154,7 @@ mod tests {
             sessions.open(&at(2 * client), client, client);
             let request = OperationId { client: 1, session: session_id(1, 1), number: client };
             sessions.apply_once(&at(2 * client + 1), &request, 0, || Some(client.to_string().into()));
-            let changes = stored.changes(&sessions);
+            let changes = stored.changes(&mut sessions);
             assert_eq!(changes.len() as u64, client.min(2), "the new session, and the one that has written");
             database.extend(changes.into_iter().chain([Head::to_row(b"position", 7, &sessions, &stored)]));
 

@@ -111,12 +111,9 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         SessionTable::check_command(command, M::check_command)
     }
 
-    /// Adds the work of opening sessions to the usage of `M`. The size does not include the sessions, because they have
-    /// limits of their own, and a client cannot delete them.
+    /// The size does not include the sessions, because they have limits of their own, and a client cannot delete them.
     fn usage(&self) -> MachineUsage {
-        let mut usage = self.machine.usage();
-        usage.work_done = usage.work_done.wrapping_add(self.sessions.work_done());
-        usage
+        self.machine.usage()
     }
 
     fn has_fast_queries(&self) -> bool {
@@ -132,6 +129,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn compare_order(&mut self) {
+        self.sessions.raise_limit();
         self.machine.compare_order();
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::stored_reply::StoredReply;
-use super::{CommandPosition, OUTSTANDING_MAX, Session, SessionLimits, reply_bytes_max};
+use super::{CommandPosition, OUTSTANDING_MAX, Session, SessionLimits};
 
 /// The id and the fields of a [`Session`], without the size of the replies, which is computed again.
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl Session {
 
         // A single reply may exceed the limit, because the newest one is always stored.
         let stored_replies = session.replies.iter().filter(|(_, reply)| reply.is_some()).count();
-        if session.reply_bytes > reply_bytes_max(limits) && stored_replies > 1 {
+        if session.reply_bytes > limits.reply_bytes() && stored_replies > 1 {
             return Err(format!("the replies of session {id} are larger than its limit allows"));
         }
         Ok(session)
