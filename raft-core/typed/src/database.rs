@@ -433,7 +433,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
         drop(self.connection.change(|database| database.migrate(version)));
     }
 
-    fn compare_order(&mut self) {
+    fn adopt_new_rules(&mut self) {
         self.sessions.raise_limit();
     }
 

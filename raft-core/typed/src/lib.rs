@@ -459,7 +459,7 @@ impl<A: Application> StateMachine for Typed<A> {
         self.application.migrate(version);
     }
 
-    fn compare_order(&mut self) {
+    fn adopt_new_rules(&mut self) {
         self.state_hash.take();
         self.order = Order::Compared;
     }

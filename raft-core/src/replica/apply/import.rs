@@ -54,7 +54,7 @@ impl<M: StateMachine> Import<M> {
         for previous in stored_version..version {
             machine.migrate(previous + 1);
         }
-        machine.compare_order();
+        machine.adopt_new_rules();
         match machine.durable().and_then(|database| database.failure()) {
             Some(error) => Err(error.into()),
             None => Ok(Self { machine, version: version.max(stored_version) }),

@@ -1,7 +1,7 @@
 //! The parts of a rejoin, a membership request, an activation and a comparison of clocks that only a cluster with
 //! servers of release 0.4.0 needs.
 //!
-//! That release doesn't [compare the order of lists](StateMachine::compare_order), so the others must not begin to.
+//! That release doesn't [adopt the new rules](StateMachine::adopt_new_rules), so the others must not begin to.
 //!
 //! Nor does it understand a vacant seat (`rejoin.rs`). Unless all members and the new disk speak protocol 29, a
 //! voter therefore gets its new disk as a learner:
@@ -89,13 +89,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the next batch may be the first of its cluster, and no member is known to run 0.4.0. It doesn't wait for
     /// a silent member, which may never have run.
-    pub(in crate::replica) fn begins_with_order(&self) -> bool {
+    pub(in crate::replica) fn begins_with_new_rules(&self) -> bool {
         let is_older = |id: NodeId| self.node.has_greeted(id) && !self.node.speaks_29(id);
         self.apply_state.version() == 0 && !self.node.configuration().members().into_iter().any(is_older)
     }
 
-    /// Whether all members are known to be able to compare the order of lists.
-    pub(super) fn all_compare_order(&self) -> bool {
+    /// Whether all members are known to be able to adopt the new rules.
+    pub(super) fn all_support_new_rules(&self) -> bool {
         self.node.configuration().members().into_iter().all(|id| self.node.speaks_29(id))
     }
 

@@ -226,7 +226,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Appends the entry that activates `version`: a batch without commands.
     pub(super) fn activate(&mut self, version: u32) {
-        let stamp = Stamp { version, activates: true, compares_order: self.all_compare_order(), ..self.stamp() };
+        let stamp = Stamp { version, activates: true, adopts_new_rules: self.all_support_new_rules(), ..self.stamp() };
         self.members.versions.activation = self.node.log().last().index.next();
         self.notice(Notice::Activating { version });
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
@@ -263,7 +263,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
             Refusal::UnknownState { .. } => {
-                // The activation records whether all members can compare the order of lists. A member that was
+                // The activation records whether all members can adopt the new rules. A member that was
                 // upgraded may not have greeted this leader since.
                 self.ask_for_protocols();
                 self.ask_for_whole_digests();

@@ -90,8 +90,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let since_election = nanos(self.clock.since_election);
         let unix = nanos(self.unix_time());
-        let compares_order = self.begins_with_order();
-        Stamp { since_election, unix, version: self.version_for_stamp(), compares_order, ..Stamp::default() }
+        let adopts_new_rules = self.begins_with_new_rules();
+        Stamp { since_election, unix, version: self.version_for_stamp(), adopts_new_rules, ..Stamp::default() }
     }
 
     /// Whether this leader must append an entry, even without commands.

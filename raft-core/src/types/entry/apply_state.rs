@@ -64,8 +64,8 @@ pub(crate) struct AdmittedBatch {
     pub(crate) previous_version: u32,
     /// The version under which its commands apply.
     pub(crate) version: u32,
-    /// Whether the servers [compare the order of lists](crate::StateMachine::compare_order) from this batch on.
-    pub(crate) compares_order: bool,
+    /// Whether the servers [adopt the new rules](crate::StateMachine::adopt_new_rules) from this batch on.
+    pub(crate) adopts_new_rules: bool,
     pub(crate) time: LogTime,
 }
 
@@ -136,8 +136,8 @@ impl ApplyState {
             self.version = self.version.max(stamp.version).max(1);
         }
         let time = self.advance_time(entry.term, &stamp);
-        let compares_order = stamp.compares_order && self.version > previous_version;
-        Some(AdmittedBatch { previous_version, version: self.version, compares_order, time })
+        let adopts_new_rules = stamp.adopts_new_rules && self.version > previous_version;
+        Some(AdmittedBatch { previous_version, version: self.version, adopts_new_rules, time })
     }
 
     /// Advances the log time to a stamp of the leader of `term`, and returns the time of its batch.

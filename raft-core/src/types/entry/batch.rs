@@ -61,8 +61,8 @@ pub(crate) struct Stamp {
     /// The batch marks a restore or a forced recovery. It has no commands, and sets no version.
     pub(crate) recovers: bool,
     /// If this batch sets or activates a version, the servers
-    /// [compare the order of lists](crate::StateMachine::compare_order) from here on.
-    pub(crate) compares_order: bool,
+    /// [adopt the new rules](crate::StateMachine::adopt_new_rules) from here on.
+    pub(crate) adopts_new_rules: bool,
 }
 
 /// A requirement of one command. Every server skips a command whose condition does not hold at its entry, without
@@ -201,7 +201,7 @@ impl Stamp {
     // The bits of the flags.
     const ACTIVATES: u8 = 1;
     const RECOVERS: u8 = 2;
-    const COMPARES_ORDER: u8 = 4;
+    const ADOPTS_NEW_RULES: u8 = 4;
 
     /// Decodes the stamp of a payload. It is all zeros if the payload is too short.
     pub(crate) fn of(payload: &[u8]) -> Self {
@@ -216,7 +216,7 @@ impl Stamp {
             version,
             activates: flags & Self::ACTIVATES != 0,
             recovers: flags & Self::RECOVERS != 0,
-            compares_order: flags & Self::COMPARES_ORDER != 0,
+            adopts_new_rules: flags & Self::ADOPTS_NEW_RULES != 0,
         }
     }
 
@@ -234,8 +234,8 @@ impl Stamp {
         stamp.put_u32_le(self.version);
         let activates = if self.activates { Self::ACTIVATES } else { 0 };
         let recovers = if self.recovers { Self::RECOVERS } else { 0 };
-        let compares_order = if self.compares_order { Self::COMPARES_ORDER } else { 0 };
-        stamp.put_u8(activates | recovers | compares_order);
+        let adopts_new_rules = if self.adopts_new_rules { Self::ADOPTS_NEW_RULES } else { 0 };
+        stamp.put_u8(activates | recovers | adopts_new_rules);
     }
 }
 
@@ -333,7 +333,7 @@ mod tests {
         let mut batch = Batch::default();
         assert!(commands.iter().all(|(condition, command)| batch.push_with(*condition, command)));
         let stamp =
-            Stamp { since_election: 1, unix: 2, version: 3, activates: true, recovers: true, compares_order: true };
+            Stamp { since_election: 1, unix: 2, version: 3, activates: true, recovers: true, adopts_new_rules: true };
         let payload = stamp.put_on(batch.into_payload());
         assert!(Commands::of(&payload).with_conditions().eq(commands));
         assert_eq!(Stamp::of(&payload), stamp);

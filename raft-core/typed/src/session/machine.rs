@@ -128,9 +128,9 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.migrate(version);
     }
 
-    fn compare_order(&mut self) {
+    fn adopt_new_rules(&mut self) {
         self.sessions.raise_limit();
-        self.machine.compare_order();
+        self.machine.adopt_new_rules();
     }
 
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {

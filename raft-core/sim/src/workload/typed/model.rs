@@ -38,7 +38,7 @@ impl Model {
             let mut instance: Box<dyn StateMachine> = Box::new(machine());
             // After an error, the servers do not start either.
             drop(instance.durable().map(|database| database.open()));
-            instance.compare_order();
+            instance.adopt_new_rules();
             instance
         });
         let show_command = show::<C>;

@@ -125,8 +125,8 @@ fn a2_a_snapshot_records_whether_the_order_is_compared() {
     for order in [Order::Ignored, Order::Compared] {
         let [mut one, mut other] = [[1, 2], [2, 1]].map(|jobs| Typed::new(Queue(jobs.into())));
         if order == Order::Compared {
-            one.compare_order();
-            other.compare_order();
+            one.adopt_new_rules();
+            other.adopt_new_rules();
         }
         assert_eq!(one.digest() == other.digest(), order == Order::Ignored);
 
