@@ -161,7 +161,7 @@ pub enum InjectedFault {
     NextSnapshot { target: FaultTarget },
     /// The operator asks the server whether it may be stopped, and restarts it if so.
     PlannedRestart { target: FaultTarget, down: Time },
-    /// The operator copies the snapshot of the server, one chunk per tick.
+    /// The operator takes a backup from the server.
     Backup { target: FaultTarget },
     /// The migration fails in the next dry run of the server, after it has changed the state.
     FailedDryRun { target: FaultTarget },
