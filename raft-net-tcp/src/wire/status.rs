@@ -148,6 +148,11 @@ pub(super) mod named_fields {
     }
 }
 
+/// Whether the log of a server with this fault may be copied. A panic leaves it intact, while other faults may not.
+pub(crate) const fn has_sound_log(fault: Option<&Fault>) -> bool {
+    matches!(fault, None | Some(Fault::Panicked(_)))
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use raft_typed::codec;
@@ -265,9 +270,4 @@ pub(crate) mod tests {
     }
 
     const STATUS_VARIANT: u32 = 19;
-}
-
-/// Whether the log of a server with this fault may be copied. A panic leaves it intact, while other faults may not.
-pub(crate) const fn has_sound_log(fault: Option<&Fault>) -> bool {
-    matches!(fault, None | Some(Fault::Panicked(_)))
 }

@@ -72,18 +72,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// [`max_command_bytes`](crate::replica::Limits::max_command_bytes) waits.
     #[must_use]
     pub fn should_hold_back(&self, needs: &CommandNeeds) -> bool {
-        !needs.is_urgent && self.own_writes.bytes() >= self.congestion.size(self.window_bounds())
+        !needs.is_urgent && self.own_writes.bytes() >= self.own_writes.congestion.size(self.window_bounds())
     }
 
     /// Ends and begins the measurements. The time must be current.
     pub(in crate::replica) fn update_congestion(&mut self) {
         let counts = self.own_writes.counts();
-        if let Some(timed) = self.congestion.take_committed(counts) {
+        if let Some(timed) = self.own_writes.congestion.take_committed(counts) {
             let members = self.node.configuration();
             let origins = members.voters().len() + members.learners().len();
-            self.congestion.adjust(timed, self.time, counts.committed, self.window_bounds(), origins);
+            let bounds = self.window_bounds();
+            self.own_writes.congestion.adjust(timed, self.time, counts.committed, bounds, origins);
         }
-        self.congestion.time_new_commands(counts, self.time);
+        self.own_writes.congestion.time_new_commands(counts, self.time);
     }
 
     fn window_bounds(&self) -> WindowBounds {

@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::congestion::WriteCounts;
+use super::congestion::{CongestionWindow, WriteCounts};
 use super::cost::PendingCost;
 use super::send_window::SendWindow;
 use crate::node::IN_FLIGHT_MAX;
@@ -67,6 +67,7 @@ pub(crate) struct OwnWrites {
     last_batch_bytes: usize,
     pub(crate) window: SendWindow,
     pub(crate) pending_cost: PendingCost,
+    pub(super) congestion: CongestionWindow,
 }
 
 /// A batch that has not left this server, so its commands can still be taken back.
@@ -114,6 +115,7 @@ impl OwnWrites {
             last_batch_bytes: 0,
             window: SendWindow::starting_at(1),
             pending_cost: PendingCost::new(limits),
+            congestion: CongestionWindow::default(),
         }
     }
 
