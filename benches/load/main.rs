@@ -1,7 +1,7 @@
 //! The gRPC client of `benches/compare`. It drives both etcd and our servers, and prints its figures as one line of JSON.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use clap::Parser as _;
@@ -120,8 +120,10 @@ async fn fill(args: &LoadArgs) -> Result<Value> {
         }
         anyhow::Ok(())
     };
-    try_join_all(clients(args).await?.into_iter().enumerate().map(write_share)).await?;
-    Ok(json!({}))
+    let clients = clients(args).await?;
+    let start = Instant::now();
+    try_join_all(clients.into_iter().enumerate().map(write_share)).await?;
+    Ok(json!({"seconds": start.elapsed().as_secs_f64()}))
 }
 
 async fn change(args: &LoadArgs) -> Result<Value> {

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import distances, groups, grpc, handle, profile, protocol, ranges, redis, sqlite, threads, training
+from . import bulk, distances, groups, grpc, handle, profile, protocol, ranges, redis, sqlite, threads, training
 
 # The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
 SERVER = "-p raftkv --features etcd --bin raftkv"
@@ -57,5 +57,6 @@ BUILD_SECTIONS = by_name(
     Section("many-keys", grpc.many_keys, 250),
     Section("large-values", grpc.large_values, 370),
     Section("long-link", grpc.long_link, 120),
+    Section("bulk", bulk.measure, 700),
 )
 SECTIONS = PAGE_SECTIONS | BUILD_SECTIONS | by_name(Section("training", training.measure, 150, runs=1))
