@@ -183,5 +183,6 @@ The exit code is 0 on success, 1 if the command failed, 2 for invalid usage, 3 i
 the command timed out with an unknown outcome, which means that it may have been executed.
 
 `lock` exits with its program's exit code, or with 4 if it had to stop the program. `status` exits with 0 if the cluster
-is healthy, 5 if it's degraded, and 3 if it's unavailable. `backup` exits with 5 if there was no leader, so the backup
-may lack acknowledged writes. With --raw, `get` and `del` exit with 6 if the key doesn't exist.";
+is healthy, 5 if it's degraded, and 3 if it's unavailable. `backup` exits with 5 if the backup may lack
+acknowledged writes, because there was no leader or a panic blocked the server. With --raw, `get` and `del` exit with 6
+if the key doesn't exist.";

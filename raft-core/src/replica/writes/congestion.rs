@@ -59,8 +59,6 @@ struct WindowBounds {
 struct TimedCommit {
     started_at: Duration,
     at_start: WriteCounts,
-    /// The highest number of pending bytes since the start.
-    peak: usize,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -82,7 +80,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let members = self.node.configuration();
             let origins = members.voters().len() + members.learners().len();
             let bounds = self.window_bounds();
-            self.own_writes.congestion.adjust(timed, self.time, counts.committed, bounds, origins);
+            self.own_writes.congestion.adjust(timed, self.time, counts, bounds, origins);
         }
         self.own_writes.congestion.time_new_commands(counts, self.time);
     }
@@ -97,6 +95,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
+impl WriteCounts {
+    /// The part of `accepted` that no longer waits.
+    const fn released(self) -> u64 {
+        self.accepted - self.pending as u64
+    }
+}
+
 impl CongestionWindow {
     fn size(&self, bounds: WindowBounds) -> usize {
         self.bytes.unwrap_or(usize::MAX).min(bounds.max).max(bounds.min)
@@ -104,11 +109,8 @@ impl CongestionWindow {
 
     /// Returns the measurement in progress if its commands are committed.
     fn take_committed(&mut self, counts: WriteCounts) -> Option<TimedCommit> {
-        let timed = self.timed.as_mut()?;
-        timed.peak = timed.peak.max(counts.pending);
-        // Commands are committed in order, so only the later ones are left.
-        let is_committed = counts.pending as u64 <= counts.accepted - timed.at_start.accepted;
-        if is_committed { self.timed.take() } else { None }
+        // Commands are committed in order.
+        self.timed.take_if(|timed| counts.released() >= timed.at_start.accepted)
     }
 
     /// Begins a measurement if commands have just arrived. Older ones have waited for an unknown time.
@@ -127,18 +129,19 @@ impl CongestionWindow {
         if pause >= IDLE_TIME {
             self.bytes = self.initial_bytes;
         }
-        self.timed = Some(TimedCommit { started_at: now, at_start: counts, peak: counts.pending });
+        self.timed = Some(TimedCommit { started_at: now, at_start: counts });
     }
 
-    /// Derives the base delay and the window from a measurement that ends `now`. `committed` is the current
-    /// [`WriteCounts::committed`], and `origins` is the number of servers that accept commands.
-    fn adjust(&mut self, timed: TimedCommit, now: Duration, committed: u64, bounds: WindowBounds, origins: usize) {
+    /// Derives the base delay and the window from a measurement that ends `now`, with these `counts`. `origins` is the
+    /// number of servers that accept commands.
+    fn adjust(&mut self, timed: TimedCommit, now: Duration, counts: WriteCounts, bounds: WindowBounds, origins: usize) {
         let delay = now.saturating_sub(timed.started_at);
         let size = self.size(bounds);
-        let committed = usize::try_from(committed - timed.at_start.committed).unwrap_or(usize::MAX);
+        let committed = usize::try_from(counts.committed - timed.at_start.committed).unwrap_or(usize::MAX);
+        let released = usize::try_from(counts.released() - timed.at_start.released()).unwrap_or(usize::MAX);
 
         // So few bytes show only the latency. A burst begins with enough to fill a fast link that has this round trip.
-        if committed.max(timed.peak) <= bounds.min / QUIET_DIVISOR {
+        if committed.max(counts.pending) <= bounds.min / QUIET_DIVISOR {
             self.base_delay = Some(delay);
             self.initial_bytes = Some(scale(bounds.max, delay.min(LONG_DELAY), LONG_DELAY));
             self.bytes = self.initial_bytes;
@@ -147,8 +150,8 @@ impl CongestionWindow {
 
         let base = self.base_delay.map_or(delay, |base| base.min(delay));
         let target = base + base.clamp(QUEUE_DELAY_MIN, QUEUE_DELAY_MAX);
-        // The first command of a burst has no queue to wait in, so its delay justifies no more than a doubling.
-        let sustainable = scale(timed.peak, target, delay.max(target / 2));
+        // A few commands may pass faster than many would, so the window at most doubles.
+        let sustainable = scale(released, target, delay.max(target / 2));
         self.bytes = Some(if delay <= target { size.max(sustainable) } else { size.min(sustainable) });
 
         // A window that isn't full admits a command of any size, so the smallest one holds less than two of the largest.
@@ -243,7 +246,7 @@ mod tests {
                 let (now, origins) = (Duration::from_millis(self.now_ms as u64), self.origins.len());
                 for (window, counts) in &mut self.origins {
                     if let Some(timed) = window.take_committed(*counts) {
-                        window.adjust(timed, now, counts.committed, BOUNDS, origins);
+                        window.adjust(timed, now, *counts, BOUNDS, origins);
                     }
                     window.time_new_commands(*counts, now);
                 }

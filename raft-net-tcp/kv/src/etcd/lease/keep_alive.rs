@@ -178,7 +178,8 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 mod tests {
     use raft_core::machine::{LogTime, Position};
     use raft_core::{LogIndex, StateMachine as _, Term};
-    use raft_kv::internals::KvCommand;
+    use raft_kv::store::Operations;
+    use raft_typed::codec;
 
     use super::*;
 
@@ -190,7 +191,7 @@ mod tests {
         for (number, seconds) in [(0, 120), (1, 10)] {
             let grant = Operation::GrantLease { id: None, ttl: Duration::from_secs(seconds) };
             let position = Position { index: LogIndex(1), term: Term(1), number, digest: None };
-            machine.apply(&position, &KvCommand::Direct { operation: grant.into() }.encode());
+            machine.apply(&position, &codec::encode(&Operations::from(grant)));
         }
         let is_held =
             [0, 3400, 5000, 5001].map(|millis| may_hold(&machine, granted_at + Duration::from_millis(millis)));
