@@ -92,7 +92,7 @@ groups:
         expr: abs(raft_network_peer_clock_offset_seconds) > 1
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: Keys expire by the clock of the leader. Correct the clock of this server or of the peer.}
+        annotations: {summary: Keys may expire early if another clock fails. Correct this server's clock or the peer's.}
       - alert: CertificateExpires
         # For certificates that live only a few days, choose a time below that of their renewal.
         expr: raft_tls_expiry_timestamp_seconds - time() < 7 * 86400
