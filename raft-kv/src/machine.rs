@@ -273,7 +273,7 @@ fn count(len: usize) -> u64 {
 
 /// The newest version of the commands, replies and snapshots.
 ///
-/// Version 2 has the same ones as version 1. Its activation raises the
+/// These are the same in versions 1 and 2. Activating version 2 raises the
 /// [limit on sessions](raft_typed::session::SessionLimits::default), which release 0.4.0 would not do.
 const VERSION: u32 = 2;
 

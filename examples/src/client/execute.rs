@@ -186,7 +186,7 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
     interruptible(running).await.unwrap_or_else(|| failure::interrupted(command))
 }
 
-/// The same without `Scan`, the `History` of a key, `Watch`, `Lock` and `backup -`, which need a console.
+/// The same without `Scan`, a key's `History`, `Watch`, `Lock` and `backup -`, which need a console.
 pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
     let result = try_execute(client, command, None).await;
     failure::explained(client, command, result).await

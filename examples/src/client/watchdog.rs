@@ -1,9 +1,9 @@
-//! Ends the command of `lock` before its lease can expire, also if the client itself is killed or suspended.
+//! Ends the command of `lock` before its lease can expire, even if the client itself is killed or suspended.
 //!
-//! The watchdog is a second process of the client's program, and the parent of the command. On Linux it also adopts the
-//! command's orphans, so every process that the command starts remains its descendant. The client sends it [`Order`]s
-//! and receives [`Report`]s, as lines of JSON on a socket. This file has the client's side, and `supervisor.rs` has the
-//! watchdog's.
+//! The watchdog is a second process that runs the client's binary, and it's the command's parent. On Linux it also
+//! adopts the command's orphans, so every process that the command starts remains its descendant. The client sends it
+//! [`Order`]s and receives [`Report`]s, as lines of JSON on a socket. This file has the client's side, and
+//! `supervisor.rs` has the watchdog's.
 //!
 //! If the watchdog fails, the client kills the command's process group, so the command must not run before the client
 //! knows that group. The group has no id until its process exists. The process therefore begins as a *launcher*, which

@@ -1,9 +1,11 @@
-//! Backups of a running cluster: the newest snapshot of one server, and its entries after that.
+//! Backups of a running cluster: a snapshot from one server, and its entries after that.
 //!
 //! This file copies these from a [`BackupSource`], which is a local server or a remote client. It first fixes the *end
 //! mark*: the entry that the backup must reach. It then copies the snapshot chunk by chunk, and the entries up to the
 //! mark. The server keeps running, and may replace its snapshot meanwhile. The copy to a file then begins again.
-//! A state machine may instead provide a fresh snapshot that needs no entries (`inbox/backup_snapshot.rs`).
+//!
+//! The snapshot is the installed one, unless the state machine provides a fresh state, which needs no entries after it
+//! (`inbox/backup_snapshot.rs`).
 //!
 //! An incomplete backup must never pass for a complete one (fault D16). So the file gets its name only after it has
 //! been read back and verified, and a restore verifies it again before it opens the storage. `backup/file.rs` has the

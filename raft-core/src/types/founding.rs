@@ -90,7 +90,7 @@ pub enum InitRefusal {
          still no leader, finish that start with 0.4.0"
     )]
     UnfinishedStart(NodeId),
-    /// The server was given another [initial state](crate::Config::initial_state_hash) than the one that reports this.
+    /// The server's [initial state](crate::Config::initial_state_hash) differs from that of the reporting server.
     #[error(
         "server {0} was given another initial state than this server: restart them with the same one. To begin with \
          existing data, `import` it into a new directory on one server, and let the others join"

@@ -21,8 +21,8 @@ use crate::types::Term;
 pub struct LogTime {
     /// The time for which the cluster has had a leader. It never goes back and never jumps. Use it for timers.
     pub now: Duration,
-    /// The date, since 1970: the median of the voters' wall clocks, or the leader's clock if it knows fewer than three.
-    /// It may jump or go back when those clocks are set, so use `now` for timers.
+    /// The time since 1970. This is the median of the voters' wall clocks, or the leader's own clock if it has readings
+    /// from fewer than three voters. It may jump or go back when those clocks are set, so use `now` for timers.
     pub unix: Duration,
     /// The event that has stopped `now` since the previous entry, or `None` if it has run without interruption.
     pub gap: Option<TimeGap>,

@@ -66,7 +66,7 @@
 //!
 //! * An old release drops unknown fields from a state that was written by a release with a higher version. This is what
 //!   makes a rollback possible, so don't use a new field until its version is active. A renamed field counts as new
-//!   unless you keep its stored name with `#[serde(rename)]`.
+//!   even if it has an `alias`, so keep its stored name with `#[serde(rename)]`.
 //! * The search for dropped data is bounded, so it can miss something if many values arrive under an `alias` or change
 //!   their type. In that case, only `version_of` keeps a command from reaching an old server.
 //!
@@ -90,8 +90,8 @@
 //! In the state, the comparison covers the order of every `Vec`, `VecDeque`, `LinkedList`, array and slice, at any
 //! depth. It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and
 //! `tinyvec`, and for `serde_json::Value`. It ignores the order of other collections, such as `HashSet`, `HashMap` and
-//! `BinaryHeap`, and of all collections in replies. A cluster that was created by release 0.4.0 of this crate, or an
-//! earlier one, starts to compare the order when it next activates a version.
+//! `BinaryHeap`, and of all collections in replies. A cluster that was created with release 0.4.0 or earlier of this
+//! crate only starts comparing the order when you next activate a version.
 //!
 //! A type that serializes itself as another type may be writing a set as a list, so the order inside it is ignored too.
 //! This applies to `into`, `serialize_with`, `transparent`, a `rename` on the type itself and the unnamed fields of an

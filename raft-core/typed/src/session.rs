@@ -346,8 +346,8 @@ impl SessionTable {
         self.open.get(&id).map(Arc::as_ref)
     }
 
-    /// Returns the ids of the sessions that may have changed since the last call, including those that have expired. The
-    /// first call returns all sessions.
+    /// Returns the ids of the sessions that may have changed since the last call, including those that have expired.
+    /// The first call returns all sessions.
     pub(crate) fn take_changed(&mut self) -> BTreeSet<u64> {
         self.changed.replace(BTreeSet::new()).unwrap_or_else(|| self.open.keys().copied().collect())
     }

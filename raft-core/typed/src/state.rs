@@ -11,7 +11,8 @@
 //! a snapshot.
 //!
 //! The format also records whether the state hash covers the [order](Order) of lists. A cluster from release 0.4.0
-//! keeps the format and the hash of that release until it activates a version. An initial state always has them.
+//! keeps the format and the hash of that release until it activates a version. An initial state always uses that older
+//! format and hash.
 //!
 //! The two hashes describe the state at the snapshot's entry. A snapshot replaces the log, so [`check_copy`] first
 //! decodes it, and compares the result with them (fault S11).

@@ -47,8 +47,8 @@ impl Client {
     }
 
     /// Returns the status of the server that has applied the most, and has not halted. Returns `None` if any server has
-    /// a leader, if none has data, or if they belong to different lineages. A server that waits for an operator after a
-    /// panic counts as one without a leader.
+    /// a leader, if none has data, or if they belong to different lineages. A server that is blocked by a panic counts
+    /// as having no leader.
     pub async fn newest_without_leader(&mut self) -> Option<ServerStatus> {
         let statuses = self.statuses().await.into_iter().filter_map(|(_, status)| status.ok());
         let running: Vec<ServerStatus> = statuses.filter(|status| has_sound_log(status.fault.as_ref())).collect();

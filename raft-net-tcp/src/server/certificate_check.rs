@@ -2,7 +2,8 @@
 //!
 //! Open connections outlast their certificates, so a cluster may look healthy although some of its servers can't
 //! connect again. A restarted server must reach the leader, and any voter may be the leader by then. So the check opens
-//! a new connection to each voter, and to the server itself. Only a new handshake shows the files that a server has now.
+//! a new connection to each voter, and to the server itself. Only a new handshake shows the files that a server has
+//! now.
 
 use std::time::Duration;
 
@@ -60,6 +61,6 @@ async fn check_others(inbox: Inbox, stopped: NodeId, identity: Identity) -> Resu
 /// Why a server must not be stopped, although the cluster would continue without it.
 const EXPIRED: &str = "its certificate has expired, so it could not return: replace its files first";
 
-/// Enough for a handshake between continents, and within the second for which a client waits. A server that takes longer
-/// is probably down, so its certificate doesn't matter.
+/// Enough for a handshake between continents, and within the second for which a client waits. A server that takes
+/// longer is probably down, so its certificate doesn't matter.
 const CHECK_TIME: Duration = Duration::from_millis(700);

@@ -58,7 +58,7 @@ pub(crate) struct EndMark {
     pub(crate) last: LogIndex,
     /// Hash of the last block, if the blocks form a chain by [`link`].
     pub(crate) hash: Option<Digest>,
-    /// Whether the server had no leader, so that the backup may lack completed writes.
+    /// Whether the backup may lack completed writes, because the server had no leader or was blocked by a panic.
     pub(crate) may_be_old: bool,
 }
 

@@ -31,7 +31,8 @@ pub struct BackupInfo {
     pub last: LogIndex,
     /// The newest members. Before a restore, a transport can check that they have stopped.
     pub members: Configuration,
-    /// Whether it came from a server without a leader. It may then lack writes that were complete before it began.
+    /// Whether it came from a server that had no leader or was blocked by a panic. It may then lack writes that were
+    /// complete before it began.
     pub may_be_old: bool,
 }
 

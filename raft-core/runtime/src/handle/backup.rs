@@ -1,8 +1,8 @@
 //! Makes a backup of a server in this process, as a file or as a stream.
 //!
-//! A backup is the server's snapshot and the log after it. The module `backup` copies these from any `BackupSource`,
-//! and this file provides the source for a local server. Only the event loop may use the storage, and it must keep
-//! sending heartbeats. So the source asks it for one small piece at a time.
+//! A backup is a snapshot and any entries after it. The module `backup` copies these from any `BackupSource`, and this
+//! file provides the source for a local server. Only the event loop may use the storage, and it must keep sending
+//! heartbeats. So the source asks it for one small piece at a time.
 
 use std::io;
 use std::path::Path;
@@ -33,8 +33,8 @@ impl<A> Raft<A> {
     /// Saves the state of the cluster in a new file, for [`Builder::restore`](crate::Builder::restore). It contains all
     /// writes that were complete when the backup began, on any server.
     ///
-    /// A server that has no leader, or that waits for an operator after a panic, saves the entries that it has applied.
-    /// It logs a warning, and the result [may be old](BackupInfo::may_be_old).
+    /// A server that has no leader or is blocked by a panic saves the entries that it has applied. It logs a warning,
+    /// and the result [may be old](BackupInfo::may_be_old).
     ///
     /// Only the owner can read the file. It gets its name after it has been read back and verified.
     ///
@@ -52,8 +52,8 @@ impl Inbox {
     /// bytes. Returns their SHA-256, with which the file must end.
     ///
     /// # Errors
-    /// The leader does not respond in time. Or the receiver has paused for too long: for a minute if the state
-    /// machine has [its own state for backups](raft_core::StateMachine::backup), and otherwise for 16 election timeouts.
+    /// The leader doesn't respond in time, or the receiver pauses for too long. The limit is a minute if the state
+    /// machine provides [a fresh state](raft_core::StateMachine::backup), and 16 election timeouts otherwise.
     #[doc(hidden)]
     pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let source = LocalSource::new(self);

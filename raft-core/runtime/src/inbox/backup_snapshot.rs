@@ -2,8 +2,8 @@
 //!
 //! Usually that is the installed snapshot. If the state machine has [its own state for
 //! backups](raft_core::StateMachine::backup), the request for the first chunk captures that instead, and a thread
-//! encodes it as fast as the chunks are requested. Such a snapshot is never stored. It's at least as new as the end mark
-//! of the backup, so no entries follow it.
+//! encodes it as fast as the chunks are requested. Such a snapshot is never stored. It's at least as new as the end
+//! mark of the backup, so no entries follow it.
 
 use std::time::Duration;
 

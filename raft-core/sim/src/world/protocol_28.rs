@@ -1,8 +1,8 @@
 //! A cluster that release 0.4.0 has begun, and in which some servers still speak its protocol.
 //!
 //! The disks begin as that release could leave them: with a no-op, and a configuration that lacks the disk of the last
-//! voter. The old servers run today's code, but the world removes the mark from the messages that they send and receive.
-//! They and their peers then treat each other as servers of protocol 28.
+//! voter. The old servers run today's code, but the world removes the mark from the messages that they send and
+//! receive. They and their peers then treat each other as servers of protocol 28.
 
 use raft_core::message::Body;
 use raft_core::storage::{HardState, LineageId, WriteOp};

@@ -16,8 +16,8 @@
 //! proposal from `init`, which any one of them can receive. Term 1 has no leader, so no other entry has that term.
 //!
 //! The founders must also have the same [initial state](crate::Config::initial_state_hash), because only one of them
-//! writes it to the log. A promise doesn't cover that state, so the same disks can finish the founding once the operator
-//! has corrected it.
+//! writes it to the log. A promise doesn't cover that state, so the same disks can finish the founding once the
+//! operator has corrected it.
 //!
 //! A storage without incarnations skips all of this, and starts as in the paper.
 //!
@@ -83,7 +83,7 @@ impl<S: Storage> Node<S> {
         if is_stalled { Some(StalledFounding { members, present, proposal }) } else { None }
     }
 
-    /// Returns the refusal to found a cluster with a server that was given another initial state.
+    /// Returns the refusal to found a cluster with a server that was given a different initial state.
     ///
     /// It lasts until that server reports the same state. Otherwise the others would stand in for the server as soon as
     /// the operator stops it, and their state would win after all.

@@ -1,16 +1,16 @@
 //! Compares the wall clocks of the voters, so that one wrong clock has no effect on the dates in the log (fault K4).
 //!
-//! A leader stamps its entries with the median of the voters' clocks, or with its own if it knows fewer than three. Its
-//! first entry may already expire keys, and must not wait. So every member keeps track of all voters' clocks, and
-//! remembers that of a voter which has stopped.
+//! A leader stamps its entries with the median of the voters' clocks, or with its own if it has fewer than three
+//! readings. Even its first entry can expire keys and must not wait, so every member tracks all the voters' clocks and
+//! keeps the last reading from a voter that has stopped.
 //!
-//! A response only says that the voter has read its clock at some moment of the round trip, so each clock is known as a
-//! *range*. Within that range, it counts as equal to this server's clock. If all clocks are synchronized, a leader thus
-//! uses exactly its own, however slow the network is. The ranges are relative to the monotonic clock, so they stay
-//! valid when this server's wall clock jumps.
+//! The voter may have read its clock at any moment during the round trip, so each reading is a *range*. If this
+//! server's clock lies within that range, the two count as equal. If all clocks are synchronized, a leader thus uses
+//! exactly its own, however slow the network is. The ranges are relative to the monotonic clock, so they stay valid
+//! when this server's wall clock jumps.
 //!
-//! A message may arrive long after the last [`set_time`](Replica::set_time). So messages are only recorded here, and the
-//! next poll, which has the current time, responds to them.
+//! A message may arrive long after the last [`set_time`](Replica::set_time), so it's queued until the next poll, which
+//! has the current time.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -30,9 +30,9 @@ use crate::types::message::cluster_request::{ClusterRequest, Content, Response, 
 use crate::types::quorum::Configuration;
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Begins a comparison of clocks (`clocks.rs`) with a server that may not be able to decode `AskClock`. Release 0.4.0
-    /// takes this message for an ordinary `AskVersions`. A later one sees the mark and sends its own `AskClock`, after
-    /// which this server can ask too.
+    /// Begins a comparison of clocks (`clocks.rs`) with a server that may not be able to decode `AskClock`. Release
+    /// 0.4.0 takes this message for an ordinary `AskVersions`. A later one sees the mark and sends its own `AskClock`,
+    /// after which this server can ask too.
     pub(super) fn open_clock_exchange(&mut self, to: NodeId) {
         self.send(self.cluster_message(to, None, Content::AskVersions).marked());
     }

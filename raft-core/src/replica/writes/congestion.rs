@@ -6,12 +6,12 @@
 //! can overtake them.
 //!
 //! The origin times one commit after another. The *base delay* is the lowest recent result: the time that the round
-//! trips and syncs take without a queue. A commit that takes much longer has waited in a queue, so the window shrinks to
-//! what the cluster commits in the *target delay*. Otherwise the window grows. A long link has a high base delay, and
-//! therefore keeps the many bytes that it needs in flight.
+//! trips and syncs take without a queue. A commit that takes much longer has waited in a queue, so the window shrinks
+//! to what the cluster commits in the *target delay*. Otherwise the window grows. A long link has a high base delay,
+//! and therefore keeps the many bytes that it needs in flight.
 //!
-//! The base delay mustn't simply be forgotten after a while. Under a steady load, it would rise to the target again and
-//! again. It only rises with a commit that a smaller window couldn't have made faster.
+//! The base delay doesn't expire, because under a steady load each new value would include the queue and keep rising.
+//! It only rises after a commit that a smaller window couldn't have made faster.
 
 use core::time::Duration;
 
@@ -63,8 +63,8 @@ struct TimedCommit {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a command with these needs should wait, because this server already has as many uncommitted commands as
-    /// the cluster can commit soon. Holding it back lets [urgent](CommandNeeds::is_urgent) commands overtake a bulk load.
-    /// [`submit`](Self::submit) accepts it either way.
+    /// the cluster can commit soon. Holding it back lets [urgent](CommandNeeds::is_urgent) commands overtake a bulk
+    /// load. [`submit`](Self::submit) accepts it either way.
     ///
     /// This is `false` for an urgent command, and while less than
     /// [`max_command_bytes`](crate::replica::Limits::max_command_bytes) waits.
@@ -86,8 +86,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn window_bounds(&self) -> WindowBounds {
-        // A commit needs a follower, and only so much may be in flight to that. As much again can be ready behind it, and
-        // any more would only wait.
+        // A commit needs a follower, and only so much may be in flight to that. As much again can be ready behind it,
+        // and any more would only wait.
         let has_followers = self.node.configuration().voters().len() > 1;
         let in_flight = self.node.config().max_inflight_bytes;
         let max = if has_followers { in_flight.saturating_mul(2) } else { self.limits.max_queued_bytes };
@@ -154,7 +154,8 @@ impl CongestionWindow {
         let sustainable = scale(released, target, delay.max(target / 2));
         self.bytes = Some(if delay <= target { size.max(sustainable) } else { size.min(sustainable) });
 
-        // A window that isn't full admits a command of any size, so the smallest one holds less than two of the largest.
+        // A window that isn't full admits a command of any size, so the smallest one holds less than two of the
+        // largest.
         let are_windows_smallest = size == bounds.min && committed / 2 <= bounds.min.saturating_mul(origins);
         self.base_delay = Some(if are_windows_smallest && delay > target { delay } else { base });
     }
@@ -176,7 +177,8 @@ const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// shorter link is enough for 1 GB/s.
 const LONG_DELAY: Duration = Duration::from_millis(16);
 
-/// The log is quiet during a commit if it gets at most the size of the largest command divided by this: 48 KiB by default.
+/// The log is quiet during a commit if it gets at most the size of the largest command divided by this: 48 KiB by
+/// default.
 const QUIET_DIVISOR: usize = 64;
 
 /// A new burst begins when no command has been pending for this time.

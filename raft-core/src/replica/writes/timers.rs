@@ -9,9 +9,9 @@
 //! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries
 //! before its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
 //!
-//! A stamp also has the date, by the median of the voters' wall clocks (`members/clocks.rs`). A state machine may derive
-//! a deadline from a date, which can pass while log time stands still. So there is also an entry after an election, and
-//! after the date has jumped ahead (fault K4).
+//! A stamp also has the date, by the median of the voters' wall clocks (`members/clocks.rs`). A state machine may
+//! derive a deadline from a date, which can pass while log time stands still. So there is also an entry after an
+//! election, and after the date has jumped ahead (fault K4).
 //!
 //! A timer may stay due after its entry. The state machine may be spreading its work over several entries, so the
 //! leader appends one per tick. If they show no progress, it warns and continues with exponential backoff.

@@ -1,8 +1,8 @@
 //! Finds the least recently used session, without a search of all sessions each time (fault P6).
 //!
-//! Keeping the sessions sorted would slow down every write. Instead, one search collects all of them in a heap. A session
-//! that is used or opened afterwards is newer than every session in that heap, so the heap has the right answer until
-//! it's empty. It's only a cache: a server that has just restored a snapshot finds the same session.
+//! Keeping the sessions sorted would slow down every write. Instead, one search collects all of them in a heap. A
+//! session that is used or opened afterwards is newer than every session in that heap, so the heap has the right answer
+//! until it's empty. It's only a cache: a server that has just restored a snapshot finds the same session.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -29,8 +29,8 @@ impl IdleOrder {
         }
     }
 
-    /// Returns the id of the least recently used session for which `is_candidate` holds. The caller must then remove the
-    /// session or make it no candidate, and only a use may make it one again.
+    /// Returns the id of the least recently used session for which `is_candidate` holds. The caller must then remove
+    /// the session or make it no candidate, and only a use may make it one again.
     pub(super) fn pop(
         &mut self,
         open: &BTreeMap<u64, Arc<Session>>,

@@ -1,10 +1,11 @@
 //! The limits on the number of sessions and on their stored replies.
 //!
-//! Each concurrent writer needs a session. If there are more writers than sessions, each new session expires one that is
-//! in use, whose client then opens another. So the limit must be well above the number of clients that a cluster accepts.
+//! Each concurrent writer needs a session. If there are more writers than sessions, each new session expires one that
+//! is in use, whose client then opens another. So the limit must be well above the number of clients that a cluster
+//! accepts.
 //!
-//! The limits are part of the state that the servers compare, also before the first entry. Release 0.4.0 begins with
-//! 4,096 sessions, so every state does, and an entry of the log then [raises](SessionLimits::raised) that limit.
+//! The limits are part of the state that the servers compare, even before the first entry. To agree with release 0.4.0,
+//! every state starts with a limit of 4,096 sessions, which a log entry then [raises](SessionLimits::raised).
 
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +20,8 @@ pub struct SessionLimits {
 }
 
 impl Default for SessionLimits {
-    /// 4,096 sessions with 1 MiB of replies each. That number of sessions rises to 65,536 with the first command of a new
-    /// cluster. In a cluster from release 0.4.0, it rises when the next version is activated.
+    /// 4,096 sessions with 1 MiB of replies each. The session limit rises to 65,536 with a new cluster's first command,
+    /// or when a cluster from release 0.4.0 activates its next version.
     fn default() -> Self {
         Self { sessions_max: FIRST_SESSIONS_MAX, reply_bytes_max: 1 << 20 }
     }
@@ -44,8 +45,8 @@ impl SessionLimits {
     }
 }
 
-/// The limit on the replies of all sessions together. With the default limits alone, they could take 64 GiB. Usually far
-/// less is stored, because clients acknowledge replies with their next write.
+/// The limit on the replies of all sessions together. With the default limits alone, they could take 64 GiB. Usually
+/// far less is stored, because clients acknowledge replies with their next write.
 pub(super) const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The limit on sessions before the first entry.

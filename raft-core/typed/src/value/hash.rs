@@ -6,7 +6,7 @@
 //! its elements. A key is hashed together with its value, and texts and byte strings keep their order. An entry whose
 //! value is `None` counts as absent, so that a new release can add an optional field to a reply.
 //!
-//! The lists in a state keep their order nevertheless, because its normal form numbers their items (`order.rs`).
+//! The order of the lists in a state still counts, because the state's normal form numbers their items (`order.rs`).
 //!
 //! The hash is part of the digests in the log, and must not change between releases.
 

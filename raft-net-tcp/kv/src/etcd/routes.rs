@@ -142,8 +142,8 @@ impl Handler {
 
     /// Fails unless this call from a web page has a valid token.
     ///
-    /// Any site can make a browser send calls to any address, also to the loopback one, and the browser may add its
-    /// client certificate by itself. Only a token shows that the page was meant to have access.
+    /// Any site can make a browser send calls to any address, including the loopback address, and the browser may add
+    /// its client certificate by itself. Only a token shows that the page was meant to have access.
     pub(super) async fn admit_web_page(&self) -> Result<(), Status> {
         match self.store.check_token().await {
             Err(LocalError::Store(_)) => Err(Status::permission_denied(

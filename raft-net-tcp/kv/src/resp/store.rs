@@ -42,9 +42,9 @@ impl LocalStore {
     /// Answers the queries with a linearizable read. Returns at least one reply, and as many more as fit into a
     /// response. All are from the same state.
     ///
-    /// A key expires with the first entry after its date, which may be a tick away. If the wall clock shows that a key
-    /// is overdue, an empty write makes the leader check that at once. So the clock of this server never decides that a
-    /// key has expired. A status among the replies has the current date, instead of that of the last entry.
+    /// A key expires with the first entry after its date, which may be a tick away. If a key is overdue by this
+    /// server's estimate of the date, an empty write makes the leader check at once, so only the leader decides that a
+    /// key has expired. A status reply carries the current date rather than the last entry's.
     pub(super) async fn read_unexpired(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
         let read = |store: &KvMachine| {
             let replies = store.read(&queries);

@@ -66,8 +66,8 @@ impl KvClient {
 
     /// Returns a lease with all the canonical keys that it has at one revision.
     ///
-    /// Thousands of keys take several requests. If the store changes between them, this searches all keys of the store
-    /// instead, which needs the permission to read them.
+    /// A lease with thousands of keys takes several requests. If the store changes between them, this method searches
+    /// the whole store instead, which requires permission to read every key.
     pub async fn lease(&mut self, id: LeaseId) -> Result<(Lease, Vec<Bytes>), KvError> {
         let (lease, first_keys, more) = self.lease_page(id, None).await?;
         if !more {
