@@ -231,7 +231,8 @@ impl StateMachine for KvMachine {
 
     /// Freezes the state, so that another thread can write it. Equal states have equal snapshots.
     fn snapshot(&self) -> FrozenState {
-        snapshot::freeze(&self.store, &self.store.history, StateHeader::of(&self.store), self.digest())
+        let pinned = self.store.pinned.begin_snapshot(self.store.history.end());
+        snapshot::freeze(&self.store, &self.store.history, StateHeader::of(&self.store), self.digest(), pinned)
     }
 
     /// Freezes the state without its history.

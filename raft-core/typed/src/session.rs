@@ -177,10 +177,11 @@ impl SessionTable {
     /// The needs of [`open`](Self::open).
     ///
     /// Opening a session does not count as growth. Sessions have their own memory limits, and a client needs one to
-    /// delete data when the state is at its quota.
+    /// delete data when the state is at its quota. It's urgent, because the write that waits for it may be.
     const OPEN_NEEDS: CommandNeeds = {
         let mut needs = CommandNeeds::of_version(1);
         needs.may_grow = false;
+        needs.is_urgent = true;
         needs
     };
 

@@ -66,7 +66,29 @@ impl PinnedPairs {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::machine::Position;
+    use raft_core::{LogIndex, StateMachine as _, Term};
+    use raft_typed::codec;
+
     use super::*;
+    use crate::KvMachine;
+    use crate::store::{Key, Operation, Operations, Value};
+
+    #[test]
+    fn a_snapshot_counts_against_the_quota_but_a_backup_does_not() {
+        let overwrite = |machine: &mut KvMachine, index| {
+            let put = Operations::from(Operation::put(Key::of_bytes(b"k"), Value::of_bytes(&[7; 1000])));
+            let position = Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
+            machine.apply(&position, &codec::encode(&put));
+            machine.usage().retained_size
+        };
+        let mut machine = KvMachine::default();
+        overwrite(&mut machine, 1);
+        let _backup = machine.backup().unwrap();
+        assert_eq!(overwrite(&mut machine, 2), 0);
+        let _snapshot = machine.snapshot();
+        assert!(overwrite(&mut machine, 3) >= 1000);
+    }
 
     #[test]
     fn p8_a_pair_is_pinned_until_a_rollback_or_the_end_of_the_snapshot() {

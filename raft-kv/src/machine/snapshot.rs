@@ -96,17 +96,23 @@ pub(super) fn freeze_without_history(store: &Store) -> (Digest, FrozenState) {
     let revisions = store.revisions.without_history();
     let header = StateHeader { revisions, changes: 0, first_change: history.first(), ..StateHeader::of(store) };
     let digest = header.digest([store.sum.to_bytes(), store.timers.sum(), history.sum()]);
-    (digest, freeze(store, &history, header, digest))
+    // A slow reader must not make the server refuse writes, so the pairs that a backup holds aren't counted as pinned.
+    (digest, freeze(store, &history, header, digest, ()))
 }
 
 /// Captures the pairs and leases of `store` without copying its records, and returns a stream that writes them on
-/// another thread, between `header` and `history`.
+/// another thread, between `header` and `history`. The stream drops `pinned` once it has written the pairs.
 ///
 /// The stream hashes everything that it writes. If the result is not `digest`, the memory is damaged, and the snapshot
 /// fails instead of making the damage durable (fault I12).
-pub(super) fn freeze(store: &Store, history: &History, header: StateHeader, digest: Digest) -> FrozenState {
+pub(super) fn freeze(
+    store: &Store,
+    history: &History,
+    header: StateHeader,
+    digest: Digest,
+    pinned: impl Send + 'static,
+) -> FrozenState {
     let leaves = store.pairs.freeze();
-    let pinned = store.pinned.begin_snapshot(store.history.end());
     let history = history.freeze();
     let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
 

@@ -70,7 +70,7 @@ async fn p8_a_bulk_load_enters_the_log_only_as_fast_as_it_commits() {
     let _writes: Vec<_> = (0..30).map(|number| leader.write(Command::PushPadded(number, padding.clone()))).collect();
     tokio::time::sleep(Duration::from_millis(100)).await;
     let in_log = leader.inbox().inspect(|server| server.status().uncommitted_bytes).await.unwrap() >> 20;
-    assert!((3..=16).contains(&in_log), "{in_log} MiB");
+    assert!((2..=8).contains(&in_log), "{in_log} MiB");
 }
 
 /// The batch takes longer than the default timeout, and the last write waits behind it.

@@ -23,9 +23,9 @@ use crate::traits::transport::Transport;
 /// The window of one origin, and the measurements that it's derived from.
 #[derive(Debug, Default)]
 pub(crate) struct CongestionWindow {
-    /// The size in bytes, before [`WindowBounds`] are applied. `None` before the first commit, which means no limit.
+    /// The size in bytes, before [`WindowBounds`] are applied. `None` stands for the largest initial size.
     bytes: Option<usize>,
-    /// The size with which a burst begins, by the last commit in a quiet log. `None` means no limit.
+    /// The size with which a burst begins, by the last commit in a quiet log. `None` before the first such commit.
     initial_bytes: Option<usize>,
     base_delay: Option<Duration>,
     timed: Option<TimedCommit>,
@@ -49,8 +49,9 @@ pub(crate) struct WriteCounts {
 /// The range of a window, in bytes. `min` applies if it's the higher one.
 #[derive(Clone, Copy, Debug)]
 struct WindowBounds {
-    /// The size of the largest command.
+    /// Half of the largest command. A window that isn't full admits a command of any size.
     min: usize,
+    /// Twice what may be in flight: the second half is ready to follow the first, and any more would only wait.
     max: usize,
 }
 
@@ -66,11 +67,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// the cluster can commit soon. Holding it back lets [urgent](CommandNeeds::is_urgent) commands overtake a bulk
     /// load. [`submit`](Self::submit) accepts it either way.
     ///
-    /// This is `false` for an urgent command, and while less than
+    /// This is `false` for an urgent command, and while less than half of
     /// [`max_command_bytes`](crate::replica::Limits::max_command_bytes) waits.
     #[must_use]
     pub fn should_hold_back(&self, needs: &CommandNeeds) -> bool {
-        !needs.is_urgent && self.own_writes.bytes() >= self.own_writes.congestion.size(self.window_bounds())
+        !needs.is_urgent && self.own_writes.congestion.is_full(self.own_writes.bytes(), self.window_bounds())
     }
 
     /// Ends and begins the measurements. The time must be current.
@@ -86,12 +87,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn window_bounds(&self) -> WindowBounds {
-        // A commit needs a follower, and only so much may be in flight to that. As much again can be ready behind it,
-        // and any more would only wait.
         let has_followers = self.node.configuration().voters().len() > 1;
         let in_flight = self.node.config().max_inflight_bytes;
         let max = if has_followers { in_flight.saturating_mul(2) } else { self.limits.max_queued_bytes };
-        WindowBounds { min: self.limits.max_command_bytes.max(1), max }
+        WindowBounds { min: (self.limits.max_command_bytes / 2).max(1), max }
     }
 }
 
@@ -103,8 +102,15 @@ impl WriteCounts {
 }
 
 impl CongestionWindow {
+    fn is_full(&self, pending: usize, bounds: WindowBounds) -> bool {
+        // The window only shrinks when the late commit ends. It mustn't be refilled until then.
+        let is_late =
+            |(timed, base): (TimedCommit, _)| self.busy_at.saturating_sub(timed.started_at) > 2 * target_delay(base);
+        pending >= bounds.min && (pending >= self.size(bounds) || self.timed.zip(self.base_delay).is_some_and(is_late))
+    }
+
     fn size(&self, bounds: WindowBounds) -> usize {
-        self.bytes.unwrap_or(usize::MAX).min(bounds.max).max(bounds.min)
+        self.bytes.unwrap_or(bounds.max / 2).min(bounds.max).max(bounds.min)
     }
 
     /// Returns the measurement in progress if its commands are committed.
@@ -143,22 +149,26 @@ impl CongestionWindow {
         // So few bytes show only the latency. A burst begins with enough to fill a fast link that has this round trip.
         if committed.max(counts.pending) <= bounds.min / QUIET_DIVISOR {
             self.base_delay = Some(delay);
-            self.initial_bytes = Some(scale(bounds.max, delay.min(LONG_DELAY), LONG_DELAY));
+            self.initial_bytes = Some(scale(bounds.max / 2, delay.min(LONG_DELAY), LONG_DELAY));
             self.bytes = self.initial_bytes;
             return;
         }
 
         let base = self.base_delay.map_or(delay, |base| base.min(delay));
-        let target = base + base.clamp(QUEUE_DELAY_MIN, QUEUE_DELAY_MAX);
+        let target = target_delay(base);
         // A few commands may pass faster than many would, so the window at most doubles.
         let sustainable = scale(released, target, delay.max(target / 2));
         self.bytes = Some(if delay <= target { size.max(sustainable) } else { size.min(sustainable) });
 
-        // A window that isn't full admits a command of any size, so the smallest one holds less than two of the
-        // largest.
-        let are_windows_smallest = size == bounds.min && committed / 2 <= bounds.min.saturating_mul(origins);
+        // With a largest command on top, the smallest window holds three times its size.
+        let are_windows_smallest = size == bounds.min && committed / 3 <= bounds.min.saturating_mul(origins);
         self.base_delay = Some(if are_windows_smallest && delay > target { delay } else { base });
     }
+}
+
+/// Returns the longest delay that needs no smaller window.
+fn target_delay(base: Duration) -> Duration {
+    base + base.clamp(QUEUE_DELAY_MIN, QUEUE_DELAY_MAX)
 }
 
 /// Returns `bytes * numerator / denominator`.
@@ -173,13 +183,12 @@ const QUEUE_DELAY_MIN: Duration = Duration::from_millis(250);
 /// On a long link, a command may miss one round trip, so it may wait for as long as the base delay, up to this time.
 const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// From this base delay on, a burst begins with the largest window. With the default limits, the initial window of a
-/// shorter link is enough for 1 GB/s.
-const LONG_DELAY: Duration = Duration::from_millis(16);
+/// From this base delay on, a burst begins with all that may be in flight. With the default limits, the initial window
+/// of a shorter link is enough for 1 GB/s.
+const LONG_DELAY: Duration = Duration::from_millis(8);
 
-/// The log is quiet during a commit if it gets at most the size of the largest command divided by this: 48 KiB by
-/// default.
-const QUIET_DIVISOR: usize = 64;
+/// The log is quiet during a commit if it gets at most the smallest window divided by this: 48 KiB by default.
+const QUIET_DIVISOR: usize = 32;
 
 /// A new burst begins when no command has been pending for this time.
 const IDLE_TIME: Duration = Duration::from_secs(1);
@@ -192,7 +201,7 @@ mod tests {
     use super::*;
 
     const MB: usize = 1_000_000;
-    const BOUNDS: WindowBounds = WindowBounds { min: 3 * MB, max: 16 * MB };
+    const BOUNDS: WindowBounds = WindowBounds { min: 3 * MB / 2, max: 16 * MB };
 
     /// Origins that share a log. It stores one command after another, and commits each of them a latency later.
     struct Cluster {
@@ -218,7 +227,7 @@ mod tests {
             let mut longest_ms = 0;
             for _ in 0..seconds * 1000 {
                 for origin in 0..self.origins.len() {
-                    while self.origins[origin].1.pending < self.origins[origin].0.size(BOUNDS) {
+                    while !self.origins[origin].0.is_full(self.origins[origin].1.pending, BOUNDS) {
                         longest_ms = longest_ms.max(self.submit(origin, MB));
                     }
                 }
@@ -283,12 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn a_long_link_has_the_largest_window_from_the_start() {
+    fn a_long_link_is_full_from_the_start() {
         for latency_ms in [20, 100, 500, 1000] {
             let mut cluster = Cluster::new(3, 1000, latency_ms);
             cluster.write_small_commands();
             for _ in 0..10 {
-                assert!(cluster.origins.iter().all(|(window, _)| window.size(BOUNDS) == BOUNDS.max), "{latency_ms} ms");
+                let is_enough = |(window, _): &(CongestionWindow, _)| window.size(BOUNDS) >= BOUNDS.max / 2;
+                assert!(cluster.origins.iter().all(is_enough), "{latency_ms} ms");
                 cluster.load(1);
             }
         }
@@ -311,6 +321,6 @@ mod tests {
         cluster.wait(10_000);
         assert!(cluster.origins[0].0.size(BOUNDS) < BOUNDS.max / 2);
         cluster.submit(0, MB);
-        assert_eq!(cluster.origins[0].0.size(BOUNDS), BOUNDS.max);
+        assert_eq!(cluster.origins[0].0.size(BOUNDS), BOUNDS.max / 2);
     }
 }

@@ -130,7 +130,7 @@ fn p8_a_bulk_load_waits_outside_the_log_and_an_urgent_write_overtakes_it() {
         config.max_inflight_bytes = 540;
         limits.max_queued_bytes = 10_000;
     });
-    // Fast commits keep the whole window. Slow ones lower it to the largest command, and it then doubles again.
-    let admitted = [1, 1, 2000, 1, 1, 1, 1, 1].map(|ticks| burst(&mut servers, ticks));
-    assert_eq!(admitted, [20, 20, 20, 2, 4, 8, 16, 20]);
+    // The window begins with what may be in flight. A slow commit lowers it to one command, and it then doubles again.
+    let admitted = [1, 1, 2000, 1, 1, 1, 1, 1, 1].map(|ticks| burst(&mut servers, ticks));
+    assert_eq!(admitted, [10, 20, 20, 1, 2, 4, 8, 16, 20]);
 }

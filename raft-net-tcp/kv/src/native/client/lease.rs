@@ -128,25 +128,24 @@ impl KvClient {
     /// The background task: renews the lease until it no longer exists, or revokes it once the [`KeptLease`] is
     /// dropped.
     async fn keep(mut self, lease: Lease, sent: Instant, valid_until: watch::Sender<Instant>) {
-        // A server that hangs must not use up the time of the lease. So a request gets half of the `ttl`, and each of
-        // its attempts at most an eighth.
-        self.client.set_timeouts(lease.ttl / 2, (lease.ttl / 8).min(ATTEMPT_MAX));
         tokio::select! {
             () = self.renew_until_gone(lease, sent, &valid_until) => return,
             () = valid_until.closed() => {}
         }
         // If this fails, the lease expires by itself.
+        self.client.set_timeouts(lease.ttl / 2, attempt_max(lease));
         drop(self.revoke_lease(lease.id).await);
     }
 
     /// Renews the lease periodically, and publishes its new validity. Returns once the store no longer has the lease.
     /// `renewed` is the time at which the last successful request was sent.
     async fn renew_until_gone(&mut self, lease: Lease, mut renewed: Instant, valid_until: &watch::Sender<Instant>) {
+        let mut spare = self.clone();
         loop {
             sleep_until((renewed + lease.ttl / RENEWALS_PER_TTL).into()).await;
             let sent = Instant::now();
-            match self.renew_lease(lease.id).await {
-                Ok(_) => {
+            match self.renew_with_spare(&mut spare, lease).await {
+                Ok(()) => {
                     renewed = sent;
                     valid_until.send_replace(earliest_expiry(lease, sent));
                 }
@@ -157,6 +156,28 @@ impl KvClient {
                 }
                 // `renewed` has not changed, so the next attempt follows right after this pause.
                 Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Renews a lease within half of its `ttl`.
+    ///
+    /// A late response may mean that the server hangs, or just that the cluster is busy. In the second case, a retry would
+    /// begin at the end of the queue again. So this client keeps waiting while `spare` tries the other servers. If the
+    /// spare succeeds first, the two swap their roles.
+    async fn renew_with_spare(&mut self, spare: &mut Self, lease: Lease) -> Result<(), KvError> {
+        self.client.set_timeouts(lease.ttl / 2, lease.ttl / 2);
+        spare.client.set_timeouts(lease.ttl / 2, attempt_max(lease));
+        let second_try = async {
+            sleep(attempt_max(lease)).await;
+            spare.renew_lease(lease.id).await
+        };
+        tokio::select! {
+            biased;
+            result = self.renew_lease(lease.id) => result.map(drop),
+            result @ (Ok(_) | Err(KvError::Store(_))) = second_try => {
+                std::mem::swap(self, spare);
+                result.map(drop)
             }
         }
     }
@@ -199,6 +220,12 @@ fn lease_of(outcome: OperationOutcome) -> Option<Lease> {
     if let OperationOutcome::Lease { lease, .. } = outcome { Some(lease) } else { None }
 }
 
+/// Returns how long a renewal waits for one server before it also tries another. The spare client may begin with the same
+/// server, so one that hangs costs twice this time.
+fn attempt_max(lease: Lease) -> Duration {
+    (lease.ttl / 16).min(ATTEMPT_MAX)
+}
+
 /// Returns the earliest time at which a lease can expire, if its grant or renewal was sent at `sent`. The leader
 /// restarts the timer only after that, but its clock may run up to 5 % faster than ours.
 fn earliest_expiry(lease: Lease, sent: Instant) -> Instant {
@@ -212,8 +239,8 @@ const RENEWALS_PER_TTL: u32 = 4;
 /// 30 years. A much longer `ttl` could overflow the `Instant` to which it is added.
 const TTL_MAX: Duration = Duration::from_hours(30 * 365 * 24);
 
-/// The longest wait for one server during a renewal, however long the `ttl` is.
-const ATTEMPT_MAX: Duration = Duration::from_secs(1);
+/// The limit of [`attempt_max`], however long the `ttl` is.
+const ATTEMPT_MAX: Duration = Duration::from_millis(500);
 
 /// The pause after a failed renewal. It is short, because the lease runs out meanwhile.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
