@@ -184,8 +184,8 @@ const QUEUE_DELAY_MIN: Duration = Duration::from_millis(250);
 const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// From this base delay on, a burst begins with all that may be in flight. With the default limits, the initial window
-/// of a shorter link is enough for 1 GB/s.
-const LONG_DELAY: Duration = Duration::from_millis(8);
+/// of a shorter link is enough for 1 Gbit/s, and doubles with each round trip. More would flood a narrow link.
+const LONG_DELAY: Duration = Duration::from_millis(64);
 
 /// The log is quiet during a commit if it gets at most the smallest window divided by this: 48 KiB by default.
 const QUIET_DIVISOR: usize = 32;
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_long_link_is_full_from_the_start() {
-        for latency_ms in [20, 100, 500, 1000] {
+        for latency_ms in [100, 500, 1000] {
             let mut cluster = Cluster::new(3, 1000, latency_ms);
             cluster.write_small_commands();
             for _ in 0..10 {
