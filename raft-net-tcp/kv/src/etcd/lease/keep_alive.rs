@@ -189,7 +189,7 @@ mod tests {
         let mut machine = KvMachine::default();
         machine.advance(LogIndex(1), LogTime { unix: granted_at, ..LogTime::default() });
         for (number, seconds) in [(0, 120), (1, 10)] {
-            let grant = Operation::GrantLease { id: None, ttl: Duration::from_secs(seconds) };
+            let grant: Operation = Operation::GrantLease { id: None, ttl: Duration::from_secs(seconds) };
             let position = Position { index: LogIndex(1), term: Term(1), number, digest: None };
             machine.apply(&position, &codec::encode(&Operations::from(grant)));
         }
