@@ -91,13 +91,22 @@
 //! depth. It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and
 //! `tinyvec`, and for `serde_json::Value`. It ignores the order of other collections, such as `HashSet`, `HashMap` and
 //! `BinaryHeap`, and of all collections in replies. A cluster that was created with release 0.4.0 or earlier of this
-//! crate only starts comparing the order when you next activate a version.
+//! crate, or with an older `initial_version`, only starts comparing the order when you next activate a version.
 //!
-//! A type that serializes itself as another type may be writing a set as a list, so the order inside it is ignored too.
-//! This applies to `into`, `serialize_with`, `transparent`, a `rename` on the type itself and the unnamed fields of an
-//! `untagged` enum. To compare the order there, define [`Application::checksum`].
+//! A type that serializes a copy of itself may be writing a set as a list, so the order is ignored wherever the
+//! serializer can't rule out a copy. To compare it in these places, define [`Application::checksum`]:
 //!
-//! If your own code copies a set into a string, a `Vec<u8>` or a `Vec` that it serializes as a field, sort the copy.
+//! * Inside a type with `into`, a field with `with` or `serialize_with`, or a collection from any other crate that
+//!   serializes its elements one by one.
+//! * Inside a collection, `Box` or `Arc` that is itself the content of a `transparent` type, a flattened field, or a
+//!   newtype variant with `untagged` or with `tag` alone.
+//! * Inside an *indirect* value whose type has `rename`, `transparent` or a flattened field, or whose variant is a
+//!   newtype with `tag` alone, a tuple or struct with `content`, or a newtype or tuple with `untagged`. A value is
+//!   indirect if it's an element, key or value of a collection, or the content of a `Box`, `Arc` or `Cow`. Its
+//!   fields aren't indirect, and neither is the state itself.
+//!
+//! If your own code copies a set into a string or a `Vec<u8>`, sort the copy. Do the same if an indirect value copies a
+//! set into a `Vec` and serializes that under its own type's name, for example `Members` with `into = "wire::Members"`.
 //! Otherwise, equal states can have different hashes.
 //!
 //! A field in the state counts as absent if it's zero, `false`, `None` or empty. The bit pattern of a NaN isn't

@@ -88,7 +88,7 @@ impl<'a> Encoder<'a> {
     /// Writes a value that is declared with the type `T`.
     #[inline(always)]
     fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        self.lists.declare::<T>();
+        self.lists.declare(value);
         value.serialize(self)
     }
 

@@ -4,13 +4,22 @@
 //! type* of each field and element, and a collection is a list if that type is one of [`LISTS`].
 //!
 //! A type may also write a *copy* of itself, for example through `into` or `serialize_with`. A `Vec` in that copy may
-//! have been collected from a `HashSet`, and comparing its order would stop a healthy cluster. So if a value writes
-//! something other than its declared type, no order is compared within it. That includes `transparent` types and the
-//! unnamed fields of `untagged` enums, which look the same to a serializer.
+//! have been collected from a `HashSet`, and comparing its order would stop a healthy cluster. So a list only counts if
+//! it's *owned*, which means that it's part of the state itself. The state is owned, and so are these parts of an owned
+//! value:
+//!
+//! * A field that lies within the value's memory, where no copy can be. Names don't matter here, so this sees through
+//!   `rename`, `transparent`, `flatten`, `tag` and `untagged`.
+//! * The elements of a collection that writes itself.
+//! * The fields of a value behind a pointer, if it writes a struct or enum with its declared name, or is a tuple. The
+//!   encoder can't see where the pointer leads, and serde passes each element of a collection by reference.
+//!
+//! Only the last rule can take a copy for the original, namely one with the same name.
 //!
 //! These rules are part of the digests in the log, and must not change between releases.
 
 use std::any::type_name;
+use std::ptr;
 
 /// Whether the hash of a state covers the order of its lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,10 +30,27 @@ pub(crate) enum Order {
 
 /// Follows the encoder through a value, and decides which of its containers are lists.
 pub(super) struct ListFinder {
-    /// Applies to the next value. It is `Ignored` within a copy.
-    order: Order,
+    /// The owned parts of the innermost open container.
+    owned: Owned,
     /// The name of the next value's declared type.
     declared: &'static str,
+    /// The place of the next value.
+    memory: Memory,
+}
+
+/// The parts of a container that belong to the state itself.
+#[derive(Clone, Copy)]
+enum Owned {
+    All,
+    Within(Memory),
+    Nothing,
+}
+
+/// The addresses that a value occupies.
+#[derive(Clone, Copy)]
+struct Memory {
+    start: usize,
+    end: usize,
 }
 
 /// The container that a value writes.
@@ -44,8 +70,8 @@ pub(super) enum Shape<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct Scope {
     pub(super) is_list: bool,
-    /// The order that applies around the container.
-    outer: Order,
+    /// The owned parts of the container around this one.
+    outer: Owned,
 }
 
 /// The name of a type, without the references and [`WRAPPERS`] around it.
@@ -54,65 +80,68 @@ struct TypeName<'a> {
     /// The first and the last segment of its path, such as `("alloc", "Vec")`. The modules between them change with the
     /// version of the compiler or the crate.
     id: (&'a str, &'a str),
+    /// Whether a reference, or a wrapper that keeps its value elsewhere, is around the type.
+    is_behind_pointer: bool,
 }
 
 impl ListFinder {
     #[inline]
     pub(super) const fn new(order: Order) -> Self {
-        Self { order, declared: "" }
+        let owned = match order {
+            Order::Ignored => Owned::Nothing,
+            Order::Compared => Owned::All,
+        };
+        Self { owned, declared: "", memory: Memory { start: 0, end: 0 } }
     }
 
-    /// Notes that the next value has the type `T`.
+    /// Notes the type and the place of the next value.
     #[inline]
-    pub(super) fn declare<T: ?Sized>(&mut self) {
-        self.declared = type_name::<T>();
+    pub(super) fn declare<T: ?Sized>(&mut self, value: &T) {
+        if !matches!(self.owned, Owned::Nothing) {
+            let start = ptr::from_ref(value).addr();
+            self.declared = type_name::<T>();
+            self.memory = Memory { start, end: start + size_of_val(value) };
+        }
     }
 
     /// Begins the container of the declared value. Pass the result to [`leave`](Self::leave) at its end.
     #[inline]
     pub(super) fn enter(&mut self, shape: Shape<'_>) -> Scope {
-        let outer = self.order;
-        Scope { is_list: outer == Order::Compared && self.classify(shape), outer }
+        let outer = self.owned;
+        // Derived code wraps the fields of some variants in a temporary value. That isn't owned, but the rule for the
+        // container around it stays in force and recognizes the fields.
+        let is_owned = match outer {
+            Owned::All => true,
+            Owned::Within(Memory { start, end }) => start <= self.memory.start && self.memory.end <= end,
+            Owned::Nothing => false,
+        };
+        Scope { is_list: is_owned && self.classify(shape), outer }
     }
 
-    /// Returns to the order that applies around a container.
+    /// Returns to the container around `scope`.
     #[inline]
     pub(super) const fn leave(&mut self, scope: Scope) {
-        self.order = scope.outer;
+        self.owned = scope.outer;
     }
 
-    /// Notes that the struct of `scope` has a field of the type `T`.
-    ///
-    /// An enum with `tag` writes the struct in a newtype variant under that struct's name, although it is no copy. The
-    /// tag reveals this case, because no real field is a bare `str`.
-    #[inline]
-    pub(super) fn note_field<T: ?Sized>(&mut self, scope: Scope) {
-        if type_name::<T>() == type_name::<str>() {
-            self.order = scope.outer;
-        }
-    }
-
-    /// Returns whether the declared value is a list. If it writes a copy, the order is ignored from here on.
+    /// Decides which parts of the declared value are owned, and returns whether it's a list.
     #[inline(never)]
     fn classify(&mut self, shape: Shape<'_>) -> bool {
-        let TypeName { whole, id } = TypeName::of(self.declared);
+        let TypeName { whole, id, is_behind_pointer } = TypeName::of(self.declared);
         let is_list =
             matches!(shape, Shape::Collection(_) | Shape::Elements) && (LISTS.contains(&id) || whole.starts_with('['));
-        let is_copy = match shape {
+        let owns_all = match shape {
             // A state owns its data, so a list of references was collected for the serializer.
-            _ if is_list => whole.contains('&'),
-            // Derived code wraps a field that has `serialize_with`, and the content of some variants, in these types.
-            _ if id.1 == "__SerializeWith" => true,
-            _ if matches!(id.1, "__AdjacentlyTagged" | "__EnumFlatten") => false,
-            Shape::Named(name) => name != id.1,
-            Shape::Tuple => !whole.starts_with(['(', '[']),
-            Shape::Collection(collection) => TypeName::of(collection).whole != whole,
-            Shape::Elements => false,
+            _ if is_list => !whole.contains('&'),
+            Shape::Named(name) => is_behind_pointer && name == id.1,
+            Shape::Tuple => is_behind_pointer && whole.starts_with(['(', '[']),
+            Shape::Collection(collection) => TypeName::of(collection).whole == whole,
+            // This shape has no name, and `flatten` uses it too. Only the crates of the lists are known to write no
+            // copies.
+            Shape::Elements => LISTS.iter().any(|list| list.0 == id.0),
         };
-        if is_copy {
-            self.order = Order::Ignored;
-        }
-        is_list && !is_copy
+        self.owned = if owns_all { Owned::All } else { Owned::Within(self.memory) };
+        is_list && owns_all
     }
 }
 
@@ -121,8 +150,13 @@ impl<'a> TypeName<'a> {
         let whole = name.trim_start_matches('&');
         let (path, arguments) = split_arguments(whole).unwrap_or((whole, ""));
         let id = (path.split(':').next().unwrap_or(path), path.rsplit(':').next().unwrap_or(path));
+        let is_reference = name.starts_with('&');
+        if !WRAPPERS.contains(&id) {
+            return Self { whole, id, is_behind_pointer: is_reference };
+        }
         // Some compilers print the lifetime of a `Cow`.
-        if WRAPPERS.contains(&id) { Self::of(arguments.trim_start_matches("'_, ")) } else { Self { whole, id } }
+        let inner = Self::of(arguments.trim_start_matches("'_, "));
+        Self { is_behind_pointer: inner.is_behind_pointer || is_reference || id.0 == "alloc", ..inner }
     }
 }
 
@@ -160,7 +194,7 @@ const LISTS: &[(&str, &str)] = &[
     ("tinyvec", "TinyVec"),
 ];
 
-/// The types that write only the value inside them.
+/// The types that write only the value inside them. Those of `alloc` are pointers.
 const WRAPPERS: &[(&str, &str)] = &[
     ("alloc", "Arc"),
     ("alloc", "Box"),

@@ -75,9 +75,9 @@ fn a2_the_order_of_a_nested_list_is_compared() {
 /// Stands for a set, whose items arrive in any order. It serializes itself as a copy of the type `T`.
 struct Converted<T>(T);
 
-impl<T: Serialize> Serialize for Converted<T> {
+impl<T: Serialize + Clone> Serialize for Converted<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(serializer)
+        T::clone(&self.0).serialize(serializer)
     }
 }
 
@@ -111,6 +111,91 @@ fn a2_the_order_of_a_set_is_not_compared_in_any_form() {
     assert!(!order_counts(|bytes| Converted(BTreeMap::from([(0, list(bytes))]))));
     assert!(!order_counts(|bytes| Converted(Field { value: list(bytes) })));
     assert!(order_counts(|bytes| (Converted(vec![1]), Converted(Some(1)), list(bytes))), "a list after a copy");
+}
+
+#[test]
+fn a2_the_order_in_a_copy_is_not_compared_whatever_its_attributes() {
+    #[derive(Clone, Serialize)]
+    #[serde(tag = "version")]
+    enum Stored {
+        V1 { items: Vec<u64> },
+    }
+    #[derive(Clone, Serialize)]
+    struct Flat<T> {
+        #[serde(flatten)]
+        inner: T,
+    }
+    #[derive(Serialize)]
+    struct FlatWith {
+        #[serde(flatten, serialize_with = "as_field")]
+        items: Vec<u64>,
+    }
+    fn as_field<S: Serializer>(items: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
+        Field { value: items.to_vec() }.serialize(serializer)
+    }
+    #[derive(Serialize)]
+    #[serde(tag = "kind")]
+    enum Tagged<T> {
+        Newtype(T),
+    }
+    fn is_ignored<T: Serialize>(state: impl Fn(Vec<u8>) -> T) -> bool {
+        !order_counts(&state)
+            && !order_counts(|bytes| Box::new(state(bytes)))
+            && !order_counts(|bytes| vec![state(bytes)])
+            && !order_counts(|bytes| HashMap::from([(1, state(bytes))]))
+    }
+    let field = |bytes| Field { value: list(bytes) };
+    assert!(is_ignored(|bytes| Converted(Stored::V1 { items: list(bytes) })));
+    assert!(is_ignored(|bytes| Converted(Tagged::Newtype(field(bytes)))));
+    assert!(is_ignored(|bytes| Converted(Flat { inner: field(bytes) })));
+    assert!(is_ignored(|bytes| Tagged::Newtype(Converted(field(bytes)))));
+    assert!(is_ignored(|bytes| Tagged::Newtype(Converted(BTreeMap::from([("a", list(bytes))])))));
+    assert!(is_ignored(|bytes| Flat { inner: Converted(field(bytes)) }));
+    assert!(is_ignored(|bytes| FlatWith { items: list(bytes) }));
+}
+
+#[test]
+fn a2_the_order_in_a_copy_with_the_same_name_is_not_compared() {
+    mod wire {
+        #[derive(serde::Serialize)]
+        pub(super) struct Members {
+            pub(super) items: Vec<u64>,
+        }
+    }
+    #[derive(Clone, Serialize)]
+    #[serde(into = "wire::Members")]
+    struct Members(Vec<u64>);
+    impl From<Members> for wire::Members {
+        fn from(members: Members) -> Self {
+            Self { items: members.0 }
+        }
+    }
+    assert!(!order_counts(|bytes| Members(list(bytes))));
+    assert!(!order_counts(|bytes| Some(Members(list(bytes)))));
+    assert!(!order_counts(|bytes| vec![Field { value: Members(list(bytes)) }]));
+}
+
+#[test]
+fn a2_the_order_is_compared_within_a_type_that_only_changes_its_name() {
+    #[derive(Serialize)]
+    #[serde(rename = "Other")]
+    struct Renamed {
+        queues: HashMap<u8, Vec<u64>>,
+    }
+    #[derive(Serialize)]
+    #[serde(transparent)]
+    struct Transparent<T>(T);
+    #[derive(Serialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Struct { list: Vec<u64> },
+    }
+    let renamed = |bytes| Renamed { queues: [(1, list(bytes))].into() };
+    assert!(order_counts(renamed));
+    assert!(order_counts(|bytes| Transparent(renamed(bytes))));
+    assert!(order_counts(|bytes| Wrapped::Untagged(renamed(bytes))));
+    assert!(order_counts(|bytes| vec![Field { value: Transparent(renamed(bytes)) }]));
+    assert!(order_counts(|bytes| vec![Tagged::Struct { list: list(bytes) }]));
 }
 
 #[test]

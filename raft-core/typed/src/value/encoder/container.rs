@@ -48,13 +48,6 @@ impl<'e, 'a> Container<'e, 'a> {
         self.encoder.element(value)
     }
 
-    /// Writes a field of a struct.
-    #[inline]
-    fn named_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
-        self.encoder.lists.note_field::<T>(self.scope);
-        self.encoder.field(name, value)
-    }
-
     /// Writes a field of a tuple. In the normal form, its name is its number.
     #[inline]
     fn unnamed_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
@@ -129,6 +122,6 @@ containers! {
     SerializeTuple::serialize_element(self, value) => self.unnamed_field(value);
     SerializeTupleStruct::serialize_field(self, value) => self.unnamed_field(value);
     SerializeTupleVariant::serialize_field(self, value) => self.unnamed_field(value);
-    SerializeStruct::serialize_field(self, value, name) => self.named_field(name, value);
+    SerializeStruct::serialize_field(self, value, name) => self.encoder.field(name, value);
     SerializeStructVariant::serialize_field(self, value, name) => self.encoder.field(name, value);
 }
