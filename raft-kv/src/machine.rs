@@ -213,6 +213,10 @@ impl StateMachine for KvMachine {
         true
     }
 
+    fn last_version_with_old_rules(&self) -> u32 {
+        1
+    }
+
     fn versions(&self) -> Versions {
         Versions { oldest: 1, newest: VERSION }
     }

@@ -208,6 +208,25 @@ fn a_first_start_with_mixed_releases_logs_why_it_waits() {
 }
 
 #[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn a_store_that_is_upgraded_before_its_first_write_can_be_rolled_back_until_its_activation() {
+    let [old, new] = releases();
+    let mut cluster = Cluster::new(3);
+    cluster.programs = old.clone();
+    cluster.start_all();
+    cluster.converged();
+    (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
+    cluster.client(1, &["put", "0", "0"]).ok();
+    assert_eq!(cluster.converged()["version"], 1);
+    assert_eq!(session_limit(&cluster, 1), 4096);
+
+    restart(&mut cluster, 3, &old);
+    restart(&mut cluster, 3, &new);
+    cluster.client(1, &["--timeout=60s", "activate", "2"]).ok();
+    assert_eq!(session_limit(&cluster, 1), 65_536);
+}
+
+#[test]
 fn a_server_refuses_files_of_the_previous_format() {
     let cluster = Cluster::new(3);
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v13");

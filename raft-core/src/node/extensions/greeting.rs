@@ -69,7 +69,7 @@ impl<S: Storage> Node<S> {
         if !message.to_incarnation.matches(self.identity.incarnation) {
             return Ok(());
         }
-        self.protocols.record(message, self.now);
+        self.protocols.record(message, self.configurations.current().is_member(message.from), self.now);
         match &message.body {
             Body::Greeting(greeting) => self.on_greeting(message, greeting)?,
             Body::Greeting28(greeting) => self.on_greeting_28(message, greeting)?,

@@ -13,30 +13,38 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
 use crate::node::Node;
+use crate::node::extensions::founding::FOUNDING_TERM;
 use crate::traits::storage::Storage;
 use crate::types::action::Action;
 use crate::types::error::Fault;
 use crate::types::founding::InitRefusal;
 use crate::types::message::cluster_request::Content;
 use crate::types::message::{Body, Greeting, Greeting28, Message};
-use crate::types::{Incarnation, NodeId, Term};
+use crate::types::{Incarnation, LogIndex, NodeId, Term};
 
-/// The peers whose last greeting has shown that they speak protocol 29, with the disk that has sent it and the tick
-/// of its arrival.
+/// The last greeting of each peer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerProtocols(BTreeMap<NodeId, (Incarnation, u64)>);
+pub(crate) struct PeerProtocols(BTreeMap<NodeId, LastGreeting>);
+
+#[derive(Clone, Debug)]
+struct LastGreeting {
+    speaks_29: bool,
+    /// The disk that has sent it.
+    disk: Incarnation,
+    /// The tick of its arrival.
+    at: u64,
+}
 
 impl PeerProtocols {
     pub(crate) fn speaks_29(&self, peer: NodeId) -> bool {
-        self.0.contains_key(&peer)
+        self.0.get(&peer).is_some_and(|last| last.speaks_29)
     }
 
-    /// Records the protocol in which a greeting was sent.
-    pub(in crate::node) fn record(&mut self, greeting: &Message, now: u64) {
-        if matches!(greeting.body, Body::Greeting28(_)) && greeting.settings != SPEAKS_29 {
-            self.0.remove(&greeting.from);
-        } else if self.0.len() < PEERS_MAX || self.speaks_29(greeting.from) {
-            self.0.insert(greeting.from, (greeting.from_incarnation, now));
+    /// Records the protocol in which a greeting was sent. The limit on peers doesn't apply to members.
+    pub(in crate::node) fn record(&mut self, greeting: &Message, is_member: bool, now: u64) {
+        let speaks_29 = !matches!(greeting.body, Body::Greeting28(_)) || greeting.settings == SPEAKS_29;
+        if is_member || self.0.len() < PEERS_MAX || self.0.contains_key(&greeting.from) {
+            self.0.insert(greeting.from, LastGreeting { speaks_29, disk: greeting.from_incarnation, at: now });
         }
     }
 }
@@ -72,9 +80,23 @@ impl<S: Storage> Node<S> {
         peer == self.config.id || self.protocols.speaks_29(peer)
     }
 
+    /// Whether a greeting has shown the protocol of a peer at this tick or later.
+    pub(crate) fn knows_protocol_since(&self, peer: NodeId, tick: u64) -> bool {
+        self.protocols.0.get(&peer).is_some_and(|last| last.at >= tick)
+    }
+
+    /// Whether the log shows that release 0.4.0 has founded this cluster. In a later one, the first entry and no other
+    /// has the founding term. A compacted log shows nothing, and neither does a storage without incarnations.
+    pub(crate) fn was_founded_by_0_4(&self) -> bool {
+        let term = |index| self.log.term(&self.storage, LogIndex(index)).ok();
+        self.identity.incarnation.is_known()
+            && self.log.compacted_index() <= LogIndex(1)
+            && (term(1).is_some_and(|term| term > FOUNDING_TERM) || term(2) == Some(FOUNDING_TERM))
+    }
+
     /// Whether all members understand a vacant seat, including the disk `new` that is to take the seat of `member`.
     pub(crate) fn may_vacate(&self, member: NodeId, new: Incarnation) -> bool {
-        self.protocols.0.get(&member).is_some_and(|(disk, _)| *disk == new)
+        self.protocols.0.get(&member).is_some_and(|last| last.speaks_29 && last.disk == new)
             && self.configurations.current().members().into_iter().all(|id| self.speaks_29(id))
     }
 
@@ -83,7 +105,8 @@ impl<S: Storage> Node<S> {
     pub(crate) fn has_outdated_protocols(&self) -> bool {
         let timeout = u64::from(self.config.election_timeout_ticks);
         let mut members = self.protocols.0.iter().filter(|(id, _)| self.configurations.current().is_member(**id));
-        members.any(|(id, (_, at))| self.now.saturating_sub(*at) >= timeout && self.may_be_running(*id))
+        members
+            .any(|(id, last)| last.speaks_29 && self.now.saturating_sub(last.at) >= timeout && self.may_be_running(*id))
     }
 
     /// Handles a greeting in the old shape. A marked one only opens the exchange, and a complete one follows.

@@ -87,11 +87,29 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Whether the next batch may be the first of its cluster, and no member is known to run 0.4.0. It doesn't wait for
-    /// a silent member, which may never have run.
+    /// Whether the next batch may be the first of its cluster, and adopts the new rules. A cluster that begins with an
+    /// older version may still be rolled back, so it adopts them when it activates a newer one.
     pub(in crate::replica) fn begins_with_new_rules(&self) -> bool {
+        self.apply_state.version() == 0
+            && !self.may_return_to_0_4()
+            && self.version_for_stamp() == self.facts.versions.newest
+    }
+
+    /// Whether release 0.4.0 has founded this cluster, or was last seen on a member. This doesn't wait for a silent
+    /// member, which may never have run.
+    pub(super) fn may_return_to_0_4(&self) -> bool {
         let is_older = |id: NodeId| self.node.has_greeted(id) && !self.node.speaks_29(id);
-        self.apply_state.version() == 0 && !self.node.configuration().members().into_iter().any(is_older)
+        self.node.was_founded_by_0_4() || self.node.configuration().members().into_iter().any(is_older)
+    }
+
+    /// Checks that all members have shown their protocols for this activation. Since an earlier greeting, a member may
+    /// have been upgraded or rolled back.
+    pub(super) fn check_protocols_are_known(&self) -> Result<(), Refusal> {
+        let asked = self.members.versions.protocols_asked;
+        let is_unknown =
+            |id: &NodeId| *id != self.node.id() && asked.is_none_or(|tick| !self.node.knows_protocol_since(*id, tick));
+        let unknown = self.node.configuration().members().into_iter().find(is_unknown);
+        unknown.map_or(Ok(()), |id| Err(Refusal::UnknownVersions { id }))
     }
 
     /// Whether all members are known to be able to adopt the new rules.

@@ -41,6 +41,8 @@ pub(super) struct VersionReports {
     activation: LogIndex,
     /// The tick of the last change of the leader.
     leader_changed: u64,
+    /// The tick at which this leader has first asked for the members' protocols for an activation (`protocol_28.rs`).
+    pub(super) protocols_asked: Option<u64>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -85,7 +87,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the version that the leader puts on a batch: the active one.
     ///
     /// The first batch of a new cluster sets the active version. It has the configured or else the newest one, unless a
-    /// member is known to lack it.
+    /// member is known to lack it, or a rollback to release 0.4.0 must stay possible.
     pub(in crate::replica) fn version_for_stamp(&self) -> u32 {
         if self.apply_state.version() > 0 {
             return self.apply_state.version();
@@ -97,6 +99,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             if self.node.configuration().is_member(*id) {
                 version = version.min(versions.newest);
             }
+        }
+        if self.may_return_to_0_4() {
+            version = version.min(self.facts.last_version_with_old_rules);
         }
         // This server must be able to apply the batch itself.
         version.max(own.oldest)
@@ -183,6 +188,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         // Without a recent question, the request to add a server has ended. A later request restarts the wait.
         self.members.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
+        self.members.versions.protocols_asked.take_if(|asked| now.saturating_sub(*asked) >= lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
         // heartbeat does.
@@ -218,6 +224,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::DiskFull);
         }
         self.check_equal_states()?;
+        self.check_protocols_are_known()?;
 
         // The node must accept the entry, which is an empty batch. The proposal itself is not empty (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
@@ -228,6 +235,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn activate(&mut self, version: u32) {
         let stamp = Stamp { version, activates: true, adopts_new_rules: self.all_support_new_rules(), ..self.stamp() };
         self.members.versions.activation = self.node.log().last().index.next();
+        self.members.versions.protocols_asked = None;
         self.notice(Notice::Activating { version });
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
     }
@@ -261,13 +269,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     }
                 }
             }
-            Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
-            Refusal::UnknownState { .. } => {
-                // The activation records whether all members can adopt the new rules. A member that was
-                // upgraded may not have greeted this leader since.
+            // The member has reported its versions, so only its protocol is unknown.
+            Refusal::UnknownVersions { id }
+                if matches!(request, ClusterRequest::Activate { .. })
+                    && self.members.versions.reports.contains_key(&id) =>
+            {
+                self.members.versions.protocols_asked.get_or_insert(self.node.now());
                 self.ask_for_protocols();
-                self.ask_for_whole_digests();
             }
+            Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
+            Refusal::UnknownState { .. } => self.ask_for_whole_digests(),
             _ => {}
         }
     }

@@ -1,11 +1,14 @@
 //! A cluster compares the order of lists from its beginning, or from an activation if it began with release 0.4.0
 //! (fault A2).
 
-use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::message::Body;
+use raft_core::replica::{ClusterRequest, Limits, Outcome};
+use raft_core::storage::{HardState, Incarnation, LineageId};
+use raft_core::{Config, Configuration, Entry, LogIndex, NodeId, Payload, StateMachine as _, Term};
 use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 
-use crate::support::servers::Servers;
+use crate::support::servers::{Servers, empty_storage};
 
 /// Each server has these jobs in another order. The migration to version 3 sorts them.
 #[derive(Clone, Serialize, Deserialize)]
@@ -102,6 +105,60 @@ fn a2_an_activation_compares_the_order_only_if_no_member_runs_release_0_4() {
     upgraded.older.clear();
     activate(&mut upgraded);
     assert!(finds_difference(&mut upgraded));
+}
+
+#[test]
+fn a2_a_cluster_that_release_0_4_has_founded_keeps_the_old_rules_at_its_first_write() {
+    let ids = [1, 2, 3].map(NodeId);
+    let record = |members: Configuration, id: NodeId| members.with_incarnation(id, Incarnation(id.0.into()));
+    let members = ids.into_iter().fold(Configuration::new(ids), record);
+    let payloads = [Payload::Noop, Payload::Configuration(members.to_bytes().into())];
+    let entries: Vec<Entry> =
+        (1..).zip(payloads).map(|(index, payload)| Entry { index: LogIndex(index), term: Term(1), payload }).collect();
+    let hard_state = HardState { current_term: Term(1), lineage: LineageId(1), ..HardState::default() };
+
+    let mut servers = stopped::<1>();
+    for id in 1..=3 {
+        servers.start(id, Some(empty_storage(id.into()).with_log(hard_state, entries.clone()).unwrap()), |_| ());
+    }
+    servers.converge();
+    assert!(!finds_difference(&mut servers));
+
+    let mut servers = install::<1, 2>(servers, &[]);
+    activate(&mut servers);
+    assert!(finds_difference(&mut servers));
+}
+
+#[test]
+fn a2_a_cluster_with_an_older_initial_version_keeps_the_old_rules_until_its_activation() {
+    let configure = Box::new(|config: &mut Config, _: &mut Limits| config.initial_version = Some(1));
+    let mut servers = Servers { configure, ..stopped::<2>() }.started();
+    assert!(!finds_difference(&mut servers));
+    activate(&mut servers);
+    assert!(finds_difference(&mut servers));
+}
+
+#[test]
+fn a2_an_activation_waits_for_the_protocols_of_the_members() {
+    for compares_states in [false, true] {
+        let mut servers = Servers { counter: 100, older: vec![3], ..stopped::<2>() };
+        if !compares_states {
+            servers.configure = Box::new(|_, limits| limits.state_digest_every = None);
+        }
+        let mut old = existing();
+        (1..=3).for_each(|id| servers.start(id, Some(old.stop(id)), |_| ()));
+        servers.converge();
+
+        servers.older.clear();
+        servers.is_lost = |message| matches!(message.body, Body::Greeting(_));
+        let request = servers.request(1, ClusterRequest::Activate { version: 2 });
+        servers.run(10);
+        assert_eq!(servers.outcomes.get(&request), None);
+        servers.is_lost = |_| false;
+        assert_eq!(servers.outcome(request), Outcome::Done);
+        servers.converge();
+        assert_ne!(servers[1].machine().unwrap().digest(), servers[2].machine().unwrap().digest());
+    }
 }
 
 /// Ten election timeouts. A comparison begins three after the last write.

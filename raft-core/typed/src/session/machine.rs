@@ -120,6 +120,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.has_fast_queries()
     }
 
+    fn last_version_with_old_rules(&self) -> u32 {
+        self.machine.last_version_with_old_rules()
+    }
+
     fn versions(&self) -> Versions {
         self.machine.versions()
     }
