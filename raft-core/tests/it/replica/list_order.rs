@@ -8,7 +8,7 @@ use raft_core::{Config, Configuration, Entry, LogIndex, NodeId, Payload, StateMa
 use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 
-use crate::support::servers::{Servers, empty_storage};
+use crate::support::servers::{Servers, empty_storage, transfer};
 
 /// Each server has these jobs in another order. The migration to version 3 sorts them.
 #[derive(Clone, Serialize, Deserialize)]
@@ -43,6 +43,11 @@ fn install<const FROM: u32, const TO: u32>(mut from: Queues<FROM>, older: &[u32]
     let mut to = Servers { counter: from.counter, older: older.into(), ..stopped() };
     (1..=3).for_each(|id| to.start(id, Some(from.stop(id)), |_| ()));
     to.converge();
+    // An older server only greets like release 0.4.0, so it can't stand in for a leader of that release.
+    if older.contains(&to.leader()) && !older.contains(&1) {
+        assert_eq!(to.call(1, transfer(Some(1))), Outcome::Done);
+        to.converge();
+    }
     to
 }
 

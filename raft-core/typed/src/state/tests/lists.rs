@@ -133,7 +133,7 @@ fn a2_the_order_in_a_copy_is_not_compared_whatever_its_attributes() {
     fn as_field<S: Serializer>(items: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
         Field { value: items.to_vec() }.serialize(serializer)
     }
-    #[derive(Serialize)]
+    #[derive(Clone, Serialize)]
     #[serde(tag = "kind")]
     enum Tagged<T> {
         Newtype(T),
