@@ -162,9 +162,9 @@ impl KvClient {
 
     /// Renews a lease within half of its `ttl`.
     ///
-    /// A late response may mean that the server hangs, or just that the cluster is busy. In the second case, a retry would
-    /// begin at the end of the queue again. So this client keeps waiting while `spare` tries the other servers. If the
-    /// spare succeeds first, the two swap their roles.
+    /// A late response may mean that the server hangs, or just that the cluster is busy. In the second case, a retry
+    /// would begin at the end of the queue again. So this client keeps waiting while `spare` tries the other servers.
+    /// If the spare succeeds first, the two swap their roles.
     async fn renew_with_spare(&mut self, spare: &mut Self, lease: Lease) -> Result<(), KvError> {
         self.client.set_timeouts(lease.ttl / 2, lease.ttl / 2);
         spare.client.set_timeouts(lease.ttl / 2, attempt_max(lease));
@@ -220,8 +220,8 @@ fn lease_of(outcome: OperationOutcome) -> Option<Lease> {
     if let OperationOutcome::Lease { lease, .. } = outcome { Some(lease) } else { None }
 }
 
-/// Returns how long a renewal waits for one server before it also tries another. The spare client may begin with the same
-/// server, so one that hangs costs twice this time.
+/// Returns how long a renewal waits for one server before it also tries another. The spare client may begin with the
+/// same server, so one that hangs costs twice this time.
 fn attempt_max(lease: Lease) -> Duration {
     (lease.ttl / 16).min(ATTEMPT_MAX)
 }
