@@ -2,7 +2,7 @@
 //! if a server later contradicts it. Either of the two observations may be the wrong one. `oracle.rs` lists the
 //! invariants by number.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft_core::{Digest, LogIndex, NodeId, Term};
 
@@ -22,6 +22,8 @@ pub(super) struct ClusterPast {
     votes: BTreeMap<(NodeId, u32, Term), NodeId>,
     /// All entries that any log has had, committed or not, by their term.
     entries: BTreeMap<Term, TermEntries>,
+    /// The servers that have written entry 1.
+    first_entry_writers: BTreeSet<NodeId>,
     /// The first server that reached each checkpoint, and its state. Checkpoint N is before entry N *
     /// [`STRIDE`](super::tap::STRIDE).
     states: BTreeMap<u64, (NodeId, Digest)>,
@@ -78,6 +80,14 @@ impl ClusterPast {
 
     /// Records an appended entry, and checks that it equals all others with its index and term (invariant 5).
     pub(super) fn record_entry(&mut self, server: NodeId, index: LogIndex, mark: EntryMark) -> Result<(), Failure> {
+        // A sole founder that has lost its first entry in a crash may write one with another address. No other log has
+        // had the lost entry, so it no longer counts.
+        if index == LogIndex(1) {
+            self.first_entry_writers.insert(server);
+            if mark.term == Term(1) && self.first_entry_writers.len() == 1 && self.committed.is_empty() {
+                self.entries.remove(&mark.term);
+            }
+        }
         let run =
             self.entries.entry(mark.term).or_insert_with(|| TermEntries { first: index, digests: VecDeque::new() });
         let Some(known) = run.at(index) else { return Ok(()) };
