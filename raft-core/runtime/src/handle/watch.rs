@@ -25,7 +25,9 @@ pub struct Watch<A, T, F> {
     /// The value that was last returned.
     last: Option<T>,
     /// Signals that entries were applied, or a snapshot was restored.
-    applied: Receiver<()>,
+    applied: Receiver<u64>,
+    /// The value of `applied` before the last read.
+    updates: u64,
     /// Signals that the server has started, is being repaired, or has stopped.
     state: Receiver<ServerState>,
 }
@@ -58,7 +60,7 @@ impl<A: Replicated> Raft<A> {
         let shared = &self.inbox.shared;
         let applied = shared.applied.subscribe();
         let state = shared.state.subscribe();
-        Watch { raft: self.clone(), select, last: None, applied, state }
+        Watch { raft: self.clone(), select, last: None, applied, updates: 0, state }
     }
 }
 
@@ -66,7 +68,7 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
     /// Returns the current value at the first call, and then waits until it differs from the previous one. It also
     /// waits while the server is repaired, or waits for a [skip](Raft::skip).
     ///
-    /// A value that differs from itself, such as NaN, is returned again whenever entries have been applied.
+    /// A value that differs from itself, such as NaN, is returned again whenever the state may have changed.
     ///
     /// # Errors
     /// The closure panics, the states of the servers differ, or the server has stopped, or has halted for another
@@ -74,7 +76,10 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
     pub async fn next(&mut self) -> Result<T, Error> {
         // Such a value always counts as changed. Without this wait, a loop around `next` would spin.
         if self.last.as_ref().is_some_and(differs_from_itself) {
-            self.server_changed().await;
+            tokio::select! {
+                _ = self.applied.wait_for(|updates| *updates != self.updates) => {}
+                _ = self.state.changed() => {}
+            }
         }
         let last = self.last.clone();
         self.wait_for(|value| Some(value) != last.as_ref()).await
@@ -92,7 +97,7 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
 
         loop {
             // Clear the signals before the read, so that a change during the read is not missed.
-            self.applied.mark_unchanged();
+            self.updates = *self.applied.borrow_and_update();
             self.state.mark_unchanged();
             match self.raft.read_own_state(&mut self.select).await {
                 Ok(value) if condition(&value) => return Ok(self.last.insert(value).clone()),

@@ -49,6 +49,15 @@ async fn a8_a_watch_of_nan_waits_for_an_entry() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_digest_entry_does_not_repeat_a_value_that_differs_from_itself() {
+    let (_cluster, leader, _) = three().await;
+    let mut watch = leader.watch(|_| f64::NAN);
+    leader.write(Command::Push(1)).await.unwrap();
+    assert!(watch.next().await.unwrap().is_nan());
+    assert!(timeout(Duration::from_secs(5), watch.next()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watch_yields_only_changes_and_ends_with_its_server() {
     let (_cluster, leader, follower) = three().await;
     let mut length = follower.watch(|journal| journal.0.len());
