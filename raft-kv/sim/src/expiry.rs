@@ -28,6 +28,8 @@ pub(crate) struct ExpiryWorkload {
     key: Option<(Key, Time)>,
     /// The clients whose lease was granted.
     holders: Vec<u32>,
+    /// A counter per client. Each client takes the servers in turn, so that a retry reaches another one.
+    turns: BTreeMap<u32, u32>,
     completed: u64,
     is_finished: bool,
     error: Option<String>,
@@ -85,24 +87,24 @@ pub(crate) fn plan(seed: u64) -> RunPlan {
 
 impl ExpiryWorkload {
     /// Overwrites a few keys at three times the rate of the fastest disk, without waiting for responses.
-    fn load(&mut self, io: &mut ClientContext<'_>) {
+    fn load(&mut self, client: u32, io: &mut ClientContext<'_>) {
         if io.now >= LOAD_START {
             let key = Key::of_bytes(&[io.rng.random_range(0..4)]);
-            self.send(command(Operation::put(key, Value::of_bytes(&[7; VALUE_BYTES]))), None, io);
+            self.send(client, command(Operation::put(key, Value::of_bytes(&[7; VALUE_BYTES]))), None, io);
         }
         io.wake_at = Some(io.now + Time::millis(8));
     }
 
     /// Reads the last key until shortly before it expires, and then writes another one.
-    fn use_key(&mut self, io: &mut ClientContext<'_>) {
+    fn use_key(&mut self, client: u32, io: &mut ClientContext<'_>) {
         if let Some((key, until)) = self.key.clone().filter(|(_, until)| io.now < *until) {
             let query = KvQuery::Written { key: key.canonical }.encode();
-            self.send(Call::Query(query.into()), Some(OpenCall::Get { until }), io);
+            self.send(client, Call::Query(query.into()), Some(OpenCall::Get { until }), io);
         } else {
             let key = Key::of_bytes(&self.calls.to_be_bytes());
             let expiry = Expiry::After(Duration::from_micros(KEY_TTL.0));
             let put = Operation::Write { key: key.clone(), value: Some(Value::of_bytes(b"v")), expiry };
-            self.send(command(put), Some(OpenCall::Put { key, until: io.now + KEY_TTL - DATE_ERROR_MAX }), io);
+            self.send(client, command(put), Some(OpenCall::Put { key, until: io.now + KEY_TTL - DATE_ERROR_MAX }), io);
         }
         io.wake_at = Some(io.now + Time::millis(100));
     }
@@ -112,18 +114,20 @@ impl ExpiryWorkload {
         let id = LeaseId(client.into());
         let sent = io.now;
         if self.holders.contains(&client) {
-            self.send(command(Operation::RenewLease { id }), Some(OpenCall::Renew { sent }), io);
+            self.send(client, command(Operation::RenewLease { id }), Some(OpenCall::Renew { sent }), io);
         } else {
             let grant = Operation::GrantLease { id: Some(id), ttl: Duration::from_micros(LEASE_TTL.0) };
-            self.send(command(grant), Some(OpenCall::Grant { sent }), io);
+            self.send(client, command(grant), Some(OpenCall::Grant { sent }), io);
         }
         io.wake_at = Some(io.now + RETRY_TIME);
     }
 
-    fn send(&mut self, call: Call, open: Option<OpenCall>, io: &mut ClientContext<'_>) {
+    fn send(&mut self, client: u32, call: Call, open: Option<OpenCall>, io: &mut ClientContext<'_>) {
         self.calls += 1;
         self.open.extend(open.map(|open| (self.calls, open)));
-        io.calls.push((NodeId(io.rng.random_range(1..=io.servers)), self.calls, call));
+        let turn = self.turns.entry(client).or_insert(client);
+        *turn += 1;
+        io.calls.push((NodeId(*turn % io.servers + 1), self.calls, call));
     }
 
     fn receive(&mut self, client: u32, open: OpenCall, reply: &[u8], io: &mut ClientContext<'_>) -> Result<(), String> {
@@ -154,8 +158,8 @@ impl Workload for ExpiryWorkload {
     fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
         match client {
             _ if self.is_finished => {}
-            1 => self.load(io),
-            2 => self.use_key(io),
+            1 => self.load(client, io),
+            2 => self.use_key(client, io),
             _ => self.hold_lease(client, io),
         }
     }

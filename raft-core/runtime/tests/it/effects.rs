@@ -53,8 +53,13 @@ async fn a_digest_entry_does_not_repeat_a_value_that_differs_from_itself() {
     let (_cluster, leader, _) = three().await;
     let mut watch = leader.watch(|_| f64::NAN);
     leader.write(Command::Push(1)).await.unwrap();
+    // The reply may precede the signal to the watchers.
+    tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(watch.next().await.unwrap().is_nan());
+    let applied = async || leader.inbox().inspect(|server| server.status().last_applied).await.unwrap();
+    let before = applied().await;
     assert!(timeout(Duration::from_secs(5), watch.next()).await.is_err());
+    assert!(applied().await > before, "no digest entry has followed");
 }
 
 #[tokio::test(start_paused = true)]
