@@ -21,7 +21,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IsTerminal as _};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -199,16 +199,17 @@ async fn run(settings: Settings) -> Result<(), Cause> {
     // Unlike `start`, this does not wait for the log. So the probes get an answer during a long start or a repair.
     let raft = raft_net_tcp::spawn(options, jobs)?;
     tokio::spawn(dispatch_while_leader(raft.clone(), |term, job| println!("term {term}: sending {}", job.task)));
+    let address = settings.http.unwrap_or_else(|| format!("127.0.0.1:{}", 7300 + id));
+    let listener = TcpListener::bind(&address).await.map_err(|error| format!("cannot listen on {address}: {error}"))?;
+    let is_loopback = listener.local_addr()?.ip().is_loopback();
     let routes = Router::new()
         .route("/jobs/{queue}", get(list).post(push))
         .route("/jobs/{queue}/take", post(take))
         .route("/taken/{id}", delete(finish))
         .layer(Extension(Arc::new(Semaphore::new(TAKES_MAX))))
-        .layer(map_request(refuse_web_pages))
+        .layer(map_request(move |request| refuse_web_pages(request, is_loopback)))
         .with_state(raft.clone())
         .merge(probes(&raft, recorder));
-    let address = settings.http.unwrap_or_else(|| format!("127.0.0.1:{}", 7300 + id));
-    let listener = TcpListener::bind(&address).await.map_err(|error| format!("cannot listen on {address}: {error}"))?;
     println!("http://{}/jobs/video", listener.local_addr()?);
     axum::serve(listener, routes).with_graceful_shutdown(run_until_signal(raft.clone())).await?;
     // This returns the cause if the server has stopped by itself.
@@ -216,8 +217,13 @@ async fn run(settings: Settings) -> Result<(), Cause> {
 }
 
 /// Refuses the requests that a browser sends for a web page. Any site can send them, even to the loopback address.
-async fn refuse_web_pages(request: Request) -> Result<Request, StatusCode> {
-    if request.headers().contains_key(header::ORIGIN) { Err(StatusCode::FORBIDDEN) } else { Ok(request) }
+async fn refuse_web_pages(request: Request, is_loopback: bool) -> Result<Request, StatusCode> {
+    // A site can also point its own name at the loopback address. Its GET requests then have no `Origin`.
+    let host = request.headers().get(header::HOST).and_then(|host| Uri::try_from(host.as_bytes()).ok());
+    let host = host.as_ref().and_then(Uri::host).unwrap_or_default().trim_matches(['[', ']']);
+    let is_site_name = host != "localhost" && host.parse::<IpAddr>().is_err();
+    let is_from_page = request.headers().contains_key(header::ORIGIN) || (is_loopback && is_site_name);
+    if is_from_page { Err(StatusCode::FORBIDDEN) } else { Ok(request) }
 }
 
 /// Returns once the server has stopped: after a signal, or by itself. A halted one keeps running, for its probes and a skip.

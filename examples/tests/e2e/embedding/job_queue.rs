@@ -1,11 +1,13 @@
 //! `job_queue.rs`, as a reader tries it, and as an operator deploys it.
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::process::Command;
 
 use rustix::process::Signal;
 
 use super::{example, request, start_three};
-use crate::support::{Cluster, Process, ProgramOutput, http, run_program, wait_for, wait_until};
+use crate::support::{Cluster, Process, ProgramOutput, http, http_request, run_program, wait_for, wait_until};
 
 #[test]
 #[ignore = "needs cargo build-examples"]
@@ -19,6 +21,11 @@ fn it_survives_the_loss_of_a_server() {
     }
     let from_web_page = http(7301, "POST /jobs/video", "http://site.example", "spam").unwrap();
     assert!(std::io::read_to_string(from_web_page).unwrap().starts_with("HTTP/1.1 403"));
+    for (host, status) in [("site.example", "403"), ("localhost", "200")] {
+        let mut socket = TcpStream::connect("127.0.0.1:7301").unwrap();
+        socket.write_all(http_request(7301, "GET /jobs/video", "", "").replace("127.0.0.1", host).as_bytes()).unwrap();
+        assert!(std::io::read_to_string(socket).unwrap().starts_with(&format!("HTTP/1.1 {status}")), "{host}");
+    }
     assert_eq!(request(7301, "POST /jobs/video", "cut").unwrap(), cut);
     assert_eq!(request(7302, "POST /jobs/video", "encode").unwrap(), encode);
     servers[0].child.kill().unwrap();
