@@ -15,6 +15,7 @@
 //! | `access.rs` | the permissions that each operation and each query needs |
 //! | `operations.rs` | operations, conditions and transactions |
 //! | `queries.rs`, `ranges.rs` | reads, also of earlier revisions and of events |
+//! | `overdue.rs` | whether a read would show a key after its date |
 //! | `pair_map.rs`, `stored.rs`, `history.rs`, `timers.rs` | the data structures |
 //! | `retention.rs` | the age and the size of the history |
 //! | `work_limit.rs` | the limit on the work of one request |
@@ -43,6 +44,7 @@ mod hash_sum;
 mod history;
 pub(crate) mod import;
 mod operations;
+mod overdue;
 mod pair_map;
 mod pair_sum;
 mod pinned;
@@ -230,7 +232,7 @@ impl StateMachine for KvMachine {
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
-        self.answer_encoded(query).into()
+        self.query_at(query, self.store.time.unix).0
     }
 
     /// Freezes the state, so that another thread can write it. Equal states have equal snapshots.

@@ -68,7 +68,7 @@ pub use open_connections::{ConnectionPlace, OpenConnections};
 pub use options::{ConnectionLimits, TcpOptions};
 use peers::Peers;
 use service::Extension;
-pub use service::{ClientService, ServedRequest, ServiceError, ServiceFuture};
+pub use service::{ClientService, QueryAnswer, ServedRequest, ServiceError, ServiceFuture};
 use thread_choice::ThreadCounts;
 use transport::TcpTransport;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_kv::store::{Condition, Expiry, Key, Operation, Value};
+use raft_kv::store::{Condition, Expiry, Key, KeyRange, Operation, RangeQuery, Value};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{Client, ClientError, ClientOptions};
 
@@ -79,6 +79,38 @@ async fn the_keys_of_a_large_lease_are_those_of_one_revision() {
         () = swap_for_ever => {}
         () = read => {}
     }
+}
+
+/// A tick lasts two seconds here, so the leader's own timer is too late for these reads.
+#[tokio::test]
+async fn k4_no_read_finds_a_key_after_its_date() {
+    let mut cluster = Cluster::new(1);
+    cluster.options = vec!["--election-timeout-ms=30000"];
+    cluster.start_all();
+    let mut client = connect(&cluster);
+    let key = Key::of_bytes(b"k");
+    let ttl = Duration::from_millis(20);
+    for round in 0..6 {
+        client.put_with(key.clone(), Value::of_bytes(b"v"), Expiry::After(ttl)).await.unwrap();
+        tokio::time::sleep(ttl).await;
+        if round % 2 == 0 {
+            assert_eq!(client.get(key.canonical.clone()).await.unwrap().value, None);
+        } else {
+            assert_eq!(client.range(RangeQuery::new(KeyRange::ALL)).await.unwrap().value.records, []);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_time_that_a_lease_has_left_needs_no_clock_of_the_client() {
+    let cluster = Cluster::start(1);
+    let mut client = connect(&cluster);
+    let lease = client.grant_lease(Duration::from_hours(1)).await.unwrap().value;
+    let pause = Duration::from_millis(200);
+    tokio::time::sleep(pause).await;
+    let status = client.store_status().await.unwrap().value;
+    let remaining = status.remaining(lease.deadline, status.unix);
+    assert!(remaining + pause <= lease.ttl && remaining > lease.ttl / 2, "{remaining:?}");
 }
 
 #[tokio::test]

@@ -147,9 +147,9 @@ pub struct StoreStatus {
     /// The number of revisions that the history has lost for lack of space: before their
     /// age, or to make room for keys and values.
     pub revisions_lost_early: u64,
-    /// The [log time](LogTime::now) of the last entry.
+    /// The [log time](LogTime::now) of the last entry. A server that answers a remote client adds the time since then.
     pub now: Duration,
-    /// The [date](LogTime::unix) of that entry, since 1970.
+    /// The [date](LogTime::unix) at that log time, since 1970.
     pub unix: Duration,
     /// The earliest [date](Lifetime::Until) of a key.
     pub next_expiry: Option<Duration>,
@@ -177,11 +177,18 @@ impl Expiry {
 }
 
 impl StoreStatus {
-    /// Estimates the time until the deadline of a lease. Log time advances only with entries, so this also needs the
-    /// caller's wall clock, since 1970. Use the result only for display or as a hint.
+    /// Estimates the time from the date `wall_clock` until the deadline of a lease. A remote client can pass
+    /// [`unix`](Self::unix), and so needs no clock of its own.
     #[must_use]
     pub const fn remaining(&self, deadline: Duration, wall_clock: Duration) -> Duration {
         deadline.saturating_sub(self.now).saturating_sub(wall_clock.saturating_sub(self.unix))
+    }
+
+    /// Advances both times to the date `unix`, unless that is earlier.
+    #[doc(hidden)]
+    pub fn advance_to(&mut self, unix: Duration) {
+        self.now = self.now.saturating_add(unix.saturating_sub(self.unix));
+        self.unix = self.unix.max(unix);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Answers queries: the reads of the store, which do not enter the log.
 //!
 //! A request is a list of queries, which all see the same state. It arrives decoded (`read`) or encoded
-//! (`answer_encoded`). A get is one lookup in the pairs; `ranges.rs` answers the queries for ranges and events.
+//! (`query_at`). A get is one lookup in the pairs; `ranges.rs` answers the queries for ranges and events.
 //! Transactions use `Store::answer` for their reads too.
 //!
 //! Other requests wait while a query runs, so a `WorkLimit` bounds the work of each request. A request that reaches a
@@ -9,6 +9,7 @@
 
 use std::borrow::Borrow;
 use std::ops::Bound;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -38,17 +39,27 @@ impl KvMachine {
         })
     }
 
-    /// Answers an encoded request, after checking the permissions of its caller. Unlike [`read`](Self::read), it copies
+    /// Answers an encoded request at the date `unix`, after checking the permissions of its caller. Also returns
+    /// whether the response [may show an overdue key](Self::reads_overdue_key). Unlike [`read`](Self::read), it copies
     /// each value directly into the response.
-    pub(super) fn answer_encoded(&self, mut request: &[u8]) -> Vec<u8> {
+    #[must_use]
+    #[doc(hidden)]
+    pub fn query_at(&self, mut request: &[u8], unix: Duration) -> (Bytes, bool) {
         let caller = Caller::take_prefix(&mut request);
         let Ok(queries) = &codec::decode::<InlineList<KvQuery>>(request) else {
-            return codec::encode(&malformed::<QueryReply>("not a query"));
+            return (codec::encode(&malformed::<QueryReply>("not a query")).into(), false);
         };
         if let Err(denial) = self.check_queries(&caller, queries) {
-            return codec::encode(&InlineList::from(QueryReply::Failed(denial.into())));
+            return (codec::encode(&InlineList::from(QueryReply::Failed(denial.into()))).into(), false);
         }
-        codec::encode(&self.store.answer_all(queries, |value| BorrowedReply::Value { value: value.map(Into::into) }))
+
+        let mut replies = self.store.answer_all(queries, |value| BorrowedReply::Value { value: value.map(Into::into) });
+        for reply in &mut replies[..] {
+            if let BorrowedReply::Other(QueryReply::Status(status)) = reply {
+                status.advance_to(unix);
+            }
+        }
+        (codec::encode(&replies).into(), self.reads_overdue_key(queries, unix))
     }
 }
 

@@ -132,6 +132,11 @@ impl Timers {
         self.lease_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
+    /// Returns the keys whose dates have passed.
+    pub(super) fn due_keys(&self, unix: Duration) -> impl Iterator<Item = &CanonicalKey> {
+        self.key_dates.iter().take_while(move |(date, _)| *date <= unix).map(|(_, canonical)| canonical)
+    }
+
     /// Removes the key with the earliest date from the index and returns it, if that date has passed.
     pub(super) fn pop_due_key(&mut self, unix: Duration) -> Option<CanonicalKey> {
         if self.next_date()? > unix {

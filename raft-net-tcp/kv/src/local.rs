@@ -176,18 +176,34 @@ impl LocalStore {
         }
     }
 
-    /// Runs `read` on a state in which the caller may send all of these queries.
+    /// Runs `read` on a state in which the caller may send all of these queries. If the read is linearizable, they find
+    /// no key there whose date has passed.
     pub(crate) async fn read_permitted<R>(
         &self,
         queries: &[impl Borrow<KvQuery>],
-        consistency: Consistency,
+        mut consistency: Consistency,
         read: impl Fn(&KvMachine) -> R,
     ) -> Result<R, LocalError> {
-        self.read_checked(consistency, |store| {
-            store.check_queries(&self.caller, queries)?;
-            Ok(read(store))
-        })
-        .await
+        loop {
+            let read_unexpired = |store: &KvMachine| {
+                store.check_queries(&self.caller, queries)?;
+                let is_overdue = consistency == Consistency::Linearizable
+                    && store.reads_overdue_key(queries, self.inbox.unix_time());
+                Ok(if is_overdue { None } else { Some(read(store)) })
+            };
+            if let Some(result) = self.read_checked(consistency, read_unexpired).await? {
+                return Ok(result);
+            }
+            self.expire_keys().await?;
+            // This server has applied that write, so a local read sees its effect.
+            consistency = Consistency::Local;
+        }
+    }
+
+    /// Makes the leader delete the keys whose dates have passed, which any entry does.
+    pub(crate) async fn expire_keys(&self) -> Result<(), LocalError> {
+        // This is rare. The box keeps the state of a write out of the future of every read.
+        Box::pin(self.write(InlineList::default())).await.map(drop)
     }
 
     /// Runs `read`, which checks a permission and may deny the request.

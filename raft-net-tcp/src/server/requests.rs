@@ -27,7 +27,7 @@ use raft_runtime::{Error, Inbox, InitError, Rejection};
 use tokio::sync::Mutex;
 
 use super::anonymous::client_ip;
-use super::service::{ClientService, PlainService, ServiceError};
+use super::service::{ClientService, PlainService, QueryAnswer, ServiceError, ServiceFuture};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
@@ -124,7 +124,7 @@ impl GroupEndpoint {
             // The requests of all clients.
             RequestBody::Submit(command) => self.start_write(from, number, command, OnFollower::Redirect)?,
             RequestBody::Forward(command) => self.start_write(from, number, command, OnFollower::Forward)?,
-            RequestBody::Query(query) => pending(number, answer_query(self.inbox.clone(), from.service.query(query))),
+            RequestBody::Query(query) => pending(number, answer_query(from.service.clone().query(&self.inbox, query))),
             RequestBody::Token(token) => {
                 // A service is created for one token, so later requests need a new service.
                 from.service = self.service(from.client, &from.description, Some(token));
@@ -320,9 +320,12 @@ fn error_response(error: Error) -> ResponseBody {
     }
 }
 
-async fn answer_query(inbox: Inbox, query: Vec<u8>) -> Result<ResponseBody, Error> {
-    let (index, hash, reply) = inbox.query(&query).await?;
-    Ok(ResponseBody::Answered { index, hash, reply })
+async fn answer_query(answer: ServiceFuture<QueryAnswer>) -> Result<ResponseBody, Error> {
+    Ok(answer.await.map_or_else(service_error_response, |(index, hash, reply)| ResponseBody::Answered {
+        index,
+        hash,
+        reply,
+    }))
 }
 
 async fn report_status(tcp: Arc<TcpState>, inbox: Inbox) -> Result<ResponseBody, Error> {

@@ -7,9 +7,12 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
-use raft_runtime::Error;
+use bytes::Bytes;
+use raft_core::{Digest, LogIndex};
+use raft_runtime::{Error, Inbox};
 
 use crate::identity::CertificateOwner;
 
@@ -27,9 +30,11 @@ pub trait ClientService {
         command
     }
 
-    /// Turns a query of the client into the query that the state machine answers. It may add the client's user.
-    fn query(&self, query: &[u8]) -> Vec<u8> {
-        query.to_vec()
+    /// Answers a query of the client with a linearizable read. It may add the client's user.
+    fn query(self: Rc<Self>, inbox: &Inbox, query: &[u8]) -> ServiceFuture<QueryAnswer> {
+        let inbox = inbox.clone();
+        let query = query.to_vec();
+        Box::pin(async move { Ok(inbox.query(&query).await?) })
     }
 
     /// Decides whether a request of an [operator](crate::Client::operator) may run. `reads_data` is `true` if the
@@ -84,6 +89,9 @@ pub enum ServedRequest<'a> {
         length: usize,
     },
 }
+
+/// The result of [`Inbox::query`].
+pub type QueryAnswer = (LogIndex, Option<Digest>, Bytes);
 
 /// A result of a [`ClientService`].
 pub type ServiceFuture<T> = Pin<Box<dyn Future<Output = Result<T, ServiceError>>>>;

@@ -1,6 +1,6 @@
 //! The command `lease`.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use humantime::format_duration;
 use raft_kv::store::{Lease, StoreStatus};
@@ -38,7 +38,7 @@ pub(super) async fn lease(client: &mut KvClient, command: LeaseCommand) -> Comma
 }
 
 fn describe(Lease { id, ttl, deadline, .. }: Lease, status: &StoreStatus) -> (String, Json) {
-    let remaining = status.remaining(deadline, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+    let remaining = status.remaining(deadline, status.unix).min(ttl);
     let seconds = format_duration(Duration::from_secs(remaining.as_secs()));
     let fields = json!({"lease": id.to_string(), "ttl": ttl.as_secs_f64(), "remaining": remaining.as_secs_f64()});
     (format!("{id}: about {seconds} of {} remain", format_duration(ttl)), fields)

@@ -24,6 +24,18 @@ async fn a_follower_has_applied_a_write_when_it_replies_and_other_clients_see_by
     assert_eq!(pairs, [["k", "19"], ["n", "12"], ["s", "text"]]);
 }
 
+/// A tick lasts two seconds here, so the leader's own timer is too late for these reads.
+#[tokio::test]
+async fn k4_a_range_finds_no_key_after_its_date() {
+    let cluster = EtcdCluster::start(1, &["--election-timeout-ms=30000"]);
+    let etcd = cluster.connect(1).await;
+    for _ in 0..4 {
+        cluster.servers.client(1, &["put", "b'k'", "1", "--ttl", "20ms"]).ok();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert_eq!(etcd.range(prefix("k")).await.count, 0);
+    }
+}
+
 #[tokio::test]
 async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
     let cluster = EtcdCluster::start(1, &[]);

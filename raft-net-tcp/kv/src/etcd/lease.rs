@@ -1,17 +1,11 @@
 //! The service Lease. A lease deletes its keys unless a client renews it (`lease/keep_alive.rs`) within its *TTL*, the
 //! time to live. The messages give that time in seconds.
-//!
-//! A call that reads begins with one linearizable read. It then reads pages from the local state, which is at least as
-//! new, and lets other clients run between them.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_kv::KvMachine;
-use raft_kv::store::{
-    KeyRange, KvQuery, Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, QueryReply,
-};
-use tokio::task::yield_now;
+use raft_kv::store::{KeyRange, KvQuery, Lease, LeaseId, Operation, OperationOutcome, Outcomes, QueryReply};
 use tonic::{Code, Status};
 
 use super::kv::{key_bytes, key_prefix, lease_id, signed, unsigned};
@@ -69,24 +63,22 @@ impl Handler {
 
     /// Lists the ids of all leases.
     pub(super) async fn leases(&self, (): ()) -> Result<LeaseLeasesResponse, Status> {
-        let store = &self.store;
-        let header = self.header(store.status(Consistency::Linearizable).await?.revision);
-        let mut leases = Vec::new();
-        // No lease has the id 0, so the first page begins with the first lease.
-        let mut after = LeaseId(0);
-        loop {
-            let QueryReply::Leases(page) = store.query(&KvQuery::Leases { after }, Consistency::Local).await? else {
-                return Err(unexpected_reply().into());
-            };
-            self.memory.grow(page.len() * size_of::<LeaseRef>())?;
-            leases.extend(page.iter().map(|lease| LeaseRef { id: lease.id.0.cast_signed() }));
-            // Only a full page is followed by another one.
-            let Some(last) = page.get(PAGE_ITEMS_MAX as usize - 1) else {
-                return Ok(LeaseLeasesResponse { header, leases });
-            };
-            after = last.id;
-            yield_now().await;
-        }
+        // The pages have no revision, so they're all read from one state. No lease has the id 0.
+        let first_page = KvQuery::Leases { after: LeaseId(0) };
+        let read = |store: &KvMachine| {
+            let mut leases = Vec::new();
+            let mut query = first_page.clone();
+            while let Some(QueryReply::Leases(page)) = store.read(&[query]).pop()
+                && let Some(last) = page.last()
+            {
+                query = KvQuery::Leases { after: last.id };
+                leases.extend(page.iter().map(|lease| LeaseRef { id: lease.id.0.cast_signed() }));
+            }
+            (store.status().revision, leases)
+        };
+        let (revision, leases) = self.store.read_permitted(&[&first_page], Consistency::Linearizable, read).await?;
+        self.memory.grow(leases.len() * size_of::<LeaseRef>())?;
+        Ok(LeaseLeasesResponse { header: self.header(revision), leases })
     }
 
     /// Returns the lease with the requested keys, or `None` if it does not exist.

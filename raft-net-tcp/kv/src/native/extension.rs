@@ -5,18 +5,20 @@
 //!
 //! * puts the *caller*, the identity of the client, before each command and query, so that the state machine can check
 //!   its permissions;
+//! * answers queries without the keys whose dates have passed;
 //! * answers the requests of a [`KvClient`](crate::KvClient) to one particular server, such as logins and watches;
 //! * decides who may send the requests of an operator, such as a change of the members or a backup;
 //! * logs unusual requests (`served.rs`).
 
 use std::future::ready;
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_kv::KvMachine;
 use raft_kv::internals::{Caller, Right};
-use raft_net_tcp::internals::{ClientService, ServedRequest, ServiceError, ServiceFuture};
+use raft_net_tcp::internals::{ClientService, QueryAnswer, ServedRequest, ServiceError, ServiceFuture};
 use raft_net_tcp::port::CertificateOwner;
 use raft_net_tcp::{Inbox, Tcp};
 use raft_typed::codec;
@@ -26,7 +28,7 @@ use tokio::time::timeout;
 use crate::local::download_log::DownloadLog;
 use crate::local::login::LoginSource;
 use crate::local::request_log::Request;
-use crate::local::{Consistency, LocalError, LocalStore};
+use crate::local::{Consistency, LocalError, LocalStore, StoreMachine};
 use crate::native::long_poll::poll;
 use crate::native::request::StoreRequest;
 use crate::native::served::log_served;
@@ -96,8 +98,19 @@ impl ClientService for StoreService {
         self.store.caller.stamp_command(command)
     }
 
-    fn query(&self, query: &[u8]) -> Vec<u8> {
-        self.store.caller.stamp_query(query)
+    fn query(self: Rc<Self>, _: &Inbox, query: &[u8]) -> ServiceFuture<QueryAnswer> {
+        let query = self.store.caller.stamp_query(query);
+        Box::pin(async move {
+            let inbox = &self.store.inbox;
+            let read = |store: &StoreMachine| store.machine().query_at(&query, inbox.unix_time());
+            let (index, digest, (reply, shows_overdue_key)) = inbox.read_with_entry(read).await?;
+            if !shows_overdue_key {
+                return Ok((index, digest, reply));
+            }
+            self.store.expire_keys().await?;
+            let (index, digest, (reply, _)) = inbox.read_with_entry(read).await?;
+            Ok((index, digest, reply))
+        })
     }
 
     fn admit_operator(&self, reads_data: bool) -> ServiceFuture<()> {

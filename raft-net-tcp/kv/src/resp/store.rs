@@ -1,14 +1,9 @@
 //! The requests that Redis connections send to the store, and the translation of its errors into Redis errors.
-//!
-//! A plain write needs nothing special, and uses `LocalStore::write`. A read does: it must not return a key whose
-//! expiry has passed, although the store deletes such a key only with the next log entry.
-
-use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::internals::Right;
-use raft_kv::store::{InlineList, KeyRange, KvQuery, Lifetime, Operation, Outcomes, QueryReply, StoreError};
+use raft_kv::store::{KvQuery, Operation, Outcomes, QueryReply, StoreError};
 use raft_kv::users::{Access, UserError};
 use raft_net_tcp::{Error, Rejection, ServerError};
 
@@ -35,61 +30,24 @@ impl LocalStore {
         let Some(queries) = transaction::only_queries(operations) else {
             return self.write(operations.iter().collect()).await;
         };
-        let replies = if queries.is_empty() { Vec::new() } else { self.read_unexpired(queries).await? };
+        let replies = if queries.is_empty() { Vec::new() } else { self.read_all(queries).await? };
         Ok(transaction::outcome_of_reads(operations, replies))
     }
 
     /// Answers the queries with a linearizable read. Returns at least one reply, and as many more as fit into a
-    /// response. All are from the same state.
-    ///
-    /// A key expires with the first entry after its date, which may be a tick away. If a key is overdue by this
-    /// server's estimate of the date, an empty write makes the leader check at once, so only the leader decides that a
-    /// key has expired. A status reply carries the current date rather than the last entry's.
-    pub(super) async fn read_unexpired(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
-        let read = |store: &KvMachine| {
-            let replies = store.read(&queries);
-            let has_overdue_key = store.status().next_expiry.is_some_and(|date| date <= self.inbox.unix_time());
-            (replies, has_overdue_key && may_read_overdue_key(store, &queries, self.inbox.unix_time()))
-        };
-        let (mut replies, may_be_overdue) = self.read_permitted(&queries, Consistency::Linearizable, read).await?;
-        if may_be_overdue {
-            Box::pin(self.write(InlineList::default())).await?;
-            // This server has applied the empty write, so a local read sees its effect.
-            replies = self.read_permitted(&queries, Consistency::Local, |store| store.read(&queries)).await?;
-        }
+    /// response. All are from the same state. A status reply carries the current date rather than the last entry's.
+    pub(super) async fn read_all(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
+        let mut replies =
+            self.read_permitted(&queries, Consistency::Linearizable, |store| store.read(&queries)).await?;
         for reply in &mut replies[..] {
             if let QueryReply::Status(status) = reply {
-                status.unix = status.unix.max(self.inbox.unix_time());
+                status.advance_to(self.inbox.unix_time());
             }
         }
         match &replies[..] {
             [] => Err(unexpected_reply()),
             [QueryReply::Malformed { what }] => Err(invalid(what)),
             _ => Ok(replies.into()),
-        }
-    }
-}
-
-/// Whether the queries may read a key that is past its expiry at the time `unix`. A wrong `true` only costs an
-/// empty write.
-fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery], unix: Duration) -> bool {
-    loop {
-        let keys;
-        (keys, queries) = match queries {
-            [] => return false,
-            [KvQuery::Get { key } | KvQuery::Written { key }, rest @ ..] => (KeyRange::key(key), rest),
-            // `TTL` reads one key, and needs only the time from the status.
-            [KvQuery::Range(range), KvQuery::Status, rest @ ..] if range.keys.single().is_some() => {
-                (range.keys.clone(), rest)
-            }
-            // A query of many keys is assumed to include the overdue one.
-            _ => return true,
-        };
-        if let Some(QueryReply::Range(page)) = store.read(&[keys::names_in(keys, 1)]).pop()
-            && let Some(Lifetime::Until(date)) = page.records.first().map(|record| record.meta.lifetime)
-            && date <= unix
-        {
-            return true;
         }
     }
 }

@@ -89,8 +89,8 @@ impl KvClient {
         }
     }
 
-    /// Returns all leases, in the order of their ids. Leases have no revisions, so one that begins or ends during the
-    /// call may or may not be listed.
+    /// Returns the leases in the order of their ids: all that exist throughout the call, and none that had ended
+    /// before it. Up to [`PAGE_ITEMS_MAX`] leases are read from one state, and more take several requests.
     pub async fn leases(&mut self) -> Result<Vec<Lease>, KvError> {
         let mut all: Vec<Lease> = Vec::new();
         loop {

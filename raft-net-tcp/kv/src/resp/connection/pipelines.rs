@@ -32,7 +32,7 @@ impl RedisConnection {
             let start = Instant::now();
             let queries = reads.iter().take(group_size).flat_map(|read| &read.queries).take(QUERIES_MAX);
             let replies = match self.reserve_pipeline() {
-                Ok(()) => self.store.read_unexpired(queries.collect()).await,
+                Ok(()) => self.store.read_all(queries.collect()).await,
                 Err(error) => Err(error),
             };
             let duration = start.elapsed();

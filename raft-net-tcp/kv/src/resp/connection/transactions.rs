@@ -72,7 +72,7 @@ impl RedisConnection {
         self.transaction.check_room(queries.len(), 0)?;
         self.reserve_pipeline().map_err(|error| error_reply(&error))?;
         let start = Instant::now();
-        let replies = self.store.read_unexpired(queries.iter().collect()).await;
+        let replies = self.store.read_all(queries.iter().collect()).await;
         self.log_read(&queries, 0, start.elapsed(), replies.as_ref().err());
         let replies = replies.map_err(|error| error_reply(&error))?;
         // The status may be of a later state than the replies. The watch of the missing keys then begins there, which
