@@ -32,7 +32,7 @@ pub enum TcpError {
         group: GroupId,
     },
     /// An address is not `HOST:PORT`.
-    #[error("{address} is not a valid address: write it as HOST:PORT, for example db1.example:8001 or [::1]:8001")]
+    #[error("{} is not a valid address: write it as HOST:PORT, for example db1.example:8001 or [::1]:8001", address.escape_debug())]
     Address {
         /// The text.
         address: String,

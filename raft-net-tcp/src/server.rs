@@ -26,6 +26,7 @@ use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, StatusWatch};
 use tokio::task::spawn_local;
 use tracing::{info, warn};
 
+use crate::address::port_of;
 use crate::buffer_budget::BufferBudget;
 use crate::error::TcpError;
 use crate::identity::CertificateOwner;
@@ -169,6 +170,7 @@ impl Tcp {
         let address = *self.0.address.get_or_init(|| listener.address);
         let cluster = ClusterId::from_name(&options.cluster).0;
         let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
+        host.set_address_check(|address| port_of(address).map(drop).map_err(|error| error.to_string()));
         certificate_check::install(&host, self.0.options.tls.clone(), &policy);
         let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
 

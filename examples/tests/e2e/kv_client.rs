@@ -114,11 +114,12 @@ async fn the_time_that_a_lease_has_left_needs_no_clock_of_the_client() {
 }
 
 #[tokio::test]
-async fn an_address_with_control_characters_is_refused() {
+async fn an_address_that_is_not_a_host_and_a_port_is_refused() {
     let cluster = Cluster::storing(1, "1", "1");
-    let added = connect(&cluster).cluster().operator().add_member(NodeId(2), "a\nserver 3: b:1").await;
-    assert!(
-        matches!(&added, Err(ClientError::Denied { reason }) if reason.contains("control characters")),
-        "{added:?}"
-    );
+    let mut client = connect(&cluster).cluster().operator();
+    for address in ["a\nserver 3: b:1", "http://127.0.0.1:8004", "db4", "127.0.0.1:8004/"] {
+        let added = client.add_member(NodeId(2), address).await;
+        assert!(matches!(&added, Err(ClientError::Denied { reason }) if reason.contains("HOST:PORT")), "{added:?}");
+    }
+    assert_eq!(client.members().await.unwrap().members.len(), 1);
 }

@@ -37,6 +37,7 @@ impl GroupEndpoint {
             Err(Error::NotApplied(Rejection::DryRun { version, reason })) => {
                 Ok(ResponseBody::Blocked(Obstacle::DryRun { version, reason }.into()))
             }
+            Err(Error::NotApplied(Rejection::Invalid { what })) => Ok(ResponseBody::Denied(what)),
             Err(Error::Blocked(obstacle)) => Ok(ResponseBody::Blocked(obstacle)),
             // This server was removed while the request waited, so the client continues with another one. If the
             // request is about this server, "not a member" is its real result.

@@ -20,7 +20,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use raft_core::error::{Refusal, StorageError};
-use raft_core::replica::ClusterRequest;
 use raft_core::{LogIndex, NodeId};
 use raft_runtime::internals::{BackupSnapshot, ServerView};
 use raft_runtime::{Error, Inbox, InitError, Rejection};
@@ -151,9 +150,6 @@ impl GroupEndpoint {
             RequestBody::Init => pending(number, init(self.inbox.clone())),
             RequestBody::ReportEmpty => immediate(number, protocol_28::refuse_report()),
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
-            RequestBody::Change { request, .. } if has_unprintable_address(&request) => {
-                immediate(number, ResponseBody::Denied("an address must not contain control characters".into()))
-            }
             RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
                 Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),
                 None => pending(number, self.clone().change(*request, timeout)),
@@ -283,14 +279,6 @@ fn pending(number: u64, result: impl Future<Output = Result<ResponseBody, Error>
 /// Wraps a response that is ready now.
 fn immediate(number: u64, body: ResponseBody) -> PendingResponse {
     pending(number, ready(Ok(body)))
-}
-
-/// Whether a request has an address that could forge a line in a log, or in the list of members.
-fn has_unprintable_address(request: &ClusterRequest) -> bool {
-    let (ClusterRequest::AddVoter { address, .. } | ClusterRequest::AddLearner { address, .. }) = request else {
-        return false;
-    };
-    address.contains(char::is_control)
 }
 
 fn service_error_response(error: ServiceError) -> ResponseBody {

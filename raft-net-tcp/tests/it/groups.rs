@@ -56,6 +56,22 @@ async fn a_remote_client_reaches_only_the_group_that_it_names() {
 }
 
 #[tokio::test]
+async fn no_call_puts_a_url_into_the_log_as_an_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let hosts = start_hosts(&options(69, &[1], &dir)).await;
+    let raft = open(&hosts, 1, &[1]).await.remove(0);
+    let members = [(1, hosts[0].address().unwrap()), (2, "http://127.0.0.1:1")];
+    let errors = [
+        raft.add_member(2, members[1].1).await.unwrap_err().to_string(),
+        raft.add_learner(2, members[1].1).await.unwrap_err().to_string(),
+        raft.set_members([members[0]], [members[1]]).await.unwrap_err().to_string(),
+        raft.init_with_members(members).await.unwrap_err().to_string(),
+        hosts[0].create(2, members, Counter::default()).await.unwrap_err().to_string(),
+    ];
+    assert!(errors.iter().all(|error| error.contains("write it as HOST:PORT")), "{errors:#?}");
+}
+
+#[tokio::test]
 async fn a_remote_client_continues_after_its_group_is_opened_again() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(71, &[1], &dir);

@@ -64,13 +64,14 @@ impl<A> Raft<A> {
     /// ```
     ///
     /// # Errors
-    /// Those of `init`, or an id is 0 or is listed twice.
+    /// Those of `init`, an id is 0 or is listed twice, or an address for TCP isn't `HOST:PORT`.
     pub async fn init_with_members(
         &self,
         members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>,
     ) -> Result<bool, InitError> {
         let members = RaftOptions::configuration_of(members);
         let members = members.map_err(|error| Error::from(Rejection::Invalid { what: error.to_string() }))?;
+        self.inbox.shared.host.check_members(&members).map_err(|what| Error::from(Rejection::Invalid { what }))?;
         self.finish_init(self.inbox.begin_init(Some(members)).await).await
     }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use raft_core::internals::{Groups, OpenMode, Route, share};
-use raft_core::{GroupId, Message, NodeId};
+use raft_core::{Configuration, GroupId, Message, NodeId};
 use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::task::spawn_local;
 
@@ -38,6 +38,8 @@ pub(crate) struct HostShared {
     pub(crate) restart_check: OnceLock<RestartCheck>,
     /// See [`HostInbox::set_reconnect_check`].
     pub(crate) reconnect_check: OnceLock<ReconnectCheck>,
+    /// See [`HostInbox::set_address_check`].
+    address_check: OnceLock<AddressCheck>,
     /// Take this lock before that of a group, and before `work`.
     groups: Mutex<Groups<Arc<Shared>>>,
     /// The number of open groups, which can be read without a lock. It changes only under the lock of `groups`.
@@ -59,6 +61,8 @@ pub(crate) struct HostShared {
 }
 
 type RestartCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+type AddressCheck = fn(&str) -> Result<(), String>;
 
 type ReconnectCheck = Box<dyn Fn(Inbox, NodeId) -> oneshot::Receiver<Result<(), String>> + Send + Sync>;
 
@@ -130,6 +134,13 @@ impl HostInbox {
         &self.0.options
     }
 
+    /// Lets the transport refuse an address that it could never dial, before that enters the log. Only the first call
+    /// has an effect.
+    #[doc(hidden)]
+    pub fn set_address_check(&self, check: fn(&str) -> Result<(), String>) {
+        self.0.address_check.get_or_init(|| check);
+    }
+
     /// Lets the transport report that this server could not connect again after a restart, for example because its
     /// certificate has expired. While `check` fails, so does [`check_stoppable`](crate::Raft::check_stoppable), with its
     /// reason. Only the first call has an effect.
@@ -191,6 +202,16 @@ impl HostInbox {
 }
 
 impl HostShared {
+    /// Fails with the transport's reason if it refuses one of these addresses.
+    pub(crate) fn check_addresses<'a>(&self, addresses: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+        self.address_check.get().map_or(Ok(()), |check| addresses.into_iter().try_for_each(check))
+    }
+
+    /// Like [`check_addresses`](Self::check_addresses), for those of `members`.
+    pub(crate) fn check_members(&self, members: &Configuration) -> Result<(), String> {
+        self.check_addresses(members.members().into_iter().filter_map(|id| members.address(id)))
+    }
+
     /// Returns a host without groups, and its client threads, which the caller starts.
     pub(crate) fn new(options: RaftOptions, kind: HostKind) -> (Arc<Self>, Vec<ClientThread>) {
         let (client_threads, unstarted) = ClientThreads::new(options.client_thread_count());
@@ -202,6 +223,7 @@ impl HostShared {
             address: OnceLock::new(),
             restart_check: OnceLock::new(),
             reconnect_check: OnceLock::new(),
+            address_check: OnceLock::new(),
             groups: Mutex::new(Groups::new([], [])),
             open_groups: 0.into(),
             is_stopping: false.into(),
