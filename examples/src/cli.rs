@@ -15,6 +15,8 @@ use crate::demo::{self, DemoArgs, processes};
 use crate::server::certs::{self, CertsArgs};
 use crate::server::{self, ServerArgs};
 
+pub(crate) mod environment;
+mod etcd_options;
 mod settings;
 
 /// An executable of this crate.
@@ -120,7 +122,7 @@ fn parsed<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, clap::Error> {
     A::from_arg_matches(matches)
 }
 
-/// Explains `raftkv get 1`, `raftkv --servers 5`, `server 1 certs` and `server 1 5`.
+/// Explains `raftkv get 1`, `raftkv --servers 5`, `server 1 certs`, `server 1 5` and the options of etcd.
 fn explain(error: clap::Error) -> clap::Error {
     let context = |kind| error.get(kind).map(ToString::to_string);
     let is_first_argument = context(ContextKind::Usage).is_some_and(|usage| usage.ends_with("raftkv <COMMAND>"));
@@ -142,9 +144,23 @@ fn explain(error: clap::Error) -> clap::Error {
         (_, Some(option)) if is_first_argument => {
             format!("the command comes first: write demo, server, client or chain before {option}\n")
         }
+        (_, Some(option)) if let Some(advice) = etcd_advice(&error, &option) => advice + "\n",
         _ => return error,
     };
     clap::Error::raw(error.kind(), message)
+}
+
+/// Returns the advice for an option that the subcommand lacks, but etcd or `etcdctl` has.
+fn etcd_advice(error: &clap::Error, option: &str) -> Option<String> {
+    if error.kind() != ErrorKind::UnknownArgument {
+        return None;
+    }
+    let name = option.strip_prefix("--")?;
+    let usage = error.get(ContextKind::Usage)?.to_string();
+    match usage.split_whitespace().find(|word| matches!(*word, "server" | "client"))? {
+        "server" => etcd_options::of_server(name),
+        _ => etcd_options::of_client(name),
+    }
 }
 
 fn print_completions(root: Command, args: &CompletionsArgs) -> ExitCode {

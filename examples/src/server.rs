@@ -22,6 +22,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{Instrument as _, error, info, info_span, warn};
 
+use crate::cli::environment::ignored_variables;
 use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
 use crate::common::system;
 use crate::common::terminal::print_line;
@@ -153,9 +154,9 @@ pub struct ServerArgs {
     ///
     /// Once the quota is reached, writes that add data are refused, but deletes still work. The cluster uses the lowest
     /// quota of any running server.
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
     #[arg(help_heading = "Storage", hide_short_help = true)]
-    pub(crate) quota_mib: Option<u32>,
+    pub(crate) quota_mib: Option<u64>,
     /// Keep each change in the history for this long, space permitting [default: 600 with --etcd-port, otherwise only
     /// the size limit applies]
     ///
@@ -301,9 +302,10 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let stop = stop_signal();
     let span = info_span!("server", message = args.id);
     span.in_scope(|| info!("starting raftkv {}", env!("CARGO_PKG_VERSION")));
-    if let Some(hint) = loopback_url_hint(args, &options) {
-        span.in_scope(|| warn!("{hint}"));
-    }
+    let hints = loopback_url_hint(args, &options).into_iter().chain(args.quota_mib.and_then(memory::quota_hint));
+    // The servers of a demo take no options from the environment.
+    let variables = if args.is_in_demo { Vec::new() } else { ignored_variables() };
+    span.in_scope(|| hints.chain(variables).for_each(|hint| warn!("{hint}")));
     let cluster = args.shared.cluster.clone();
     let tls = options.tcp.tls.clone();
     let recorded = (args.http.is_some() || args.etcd_port.is_some()).then(monitoring::record_metrics).transpose()?;
@@ -355,8 +357,9 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     }
 }
 
-/// Logs once which options are the likely cause of a problem in the status. Returns only after a failed write or sync,
-/// with its cause. After any other halt, the server keeps running to report its status.
+/// Logs once which options are the likely cause of a problem in the status, and tells systemd when the server is first
+/// ready. Returns only after a failed write or sync, with its cause. After any other halt, the server keeps running to
+/// report its status.
 async fn watch_status(args: &ServerArgs, server: &Server) -> String {
     let mut status = server.raft.status();
     let mut logged = BTreeSet::new();
@@ -371,9 +374,12 @@ async fn watch_status(args: &ServerArgs, server: &Server) -> String {
                     error!("{hint}");
                 }
             }
-            // This is checked only once, because a later `remove` is not a mistake.
-            if !was_ready && status.readiness == Readiness::Ready {
+            // The list is checked only once, because a later `remove` is not a mistake.
+            if !was_ready && status.fault.is_none() && status.readiness == Readiness::Ready {
                 was_ready = true;
+                if let Err(error) = system::report_ready() {
+                    warn!("cannot tell the service manager that the server is ready: {error}");
+                }
                 if let Some(hint) = long_list_hint(&args.shared, status) {
                     warn!("{hint}");
                 }
@@ -503,7 +509,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.preferred_leader = args.prefer_leader.map(Into::into);
     raft.client_threads = NonZeroUsize::new(args.client_threads.into()).unwrap_or(NonZeroUsize::MIN);
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
-    raft.limits.max_state_bytes = args.quota_mib.map(|mib| u64::from(mib) << 20).or_else(memory::default_quota);
+    raft.limits.max_state_bytes = memory::quota(args.quota_mib)?;
 
     files.log.archive = args.archive;
     files.scrub_mib_per_second = args.scrub_mib_s;

@@ -11,7 +11,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _};
 use toml::{Table, Value};
 
-use super::innermost;
+use super::{etcd_options, innermost};
 use crate::common::terminal::print_line;
 use crate::server::ServerArgs;
 
@@ -85,7 +85,8 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
         let id = name.replace('-', "_");
         let has_option = |command: &Command| command.get_arguments().any(|arg| arg.get_id() == id.as_str());
         if !has_option(&server) {
-            return Err(format!("there is no option {name}: `raftkv server --help` lists them"));
+            let unknown = || format!("there is no option {name}: `raftkv server --help` lists them");
+            return Err(etcd_options::of_server(&id.replace('_', "-")).unwrap_or_else(unknown));
         }
         if !has_option(&command) {
             continue;

@@ -22,6 +22,7 @@ mod demo;
 mod dropped_futures;
 mod embedding;
 mod etcd;
+mod etcd_habits;
 mod failed_writes;
 mod failures;
 mod founding;

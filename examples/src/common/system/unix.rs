@@ -184,6 +184,11 @@ fn signal_at_end_of_parent(signal: Option<process::Signal>) {
     }
 }
 
+/// Sends `READY=1` to systemd. Does nothing unless the unit has `Type=notify`.
+pub(crate) fn report_ready() -> io::Result<()> {
+    sd_notify::notify(&[sd_notify::NotifyState::Ready])
+}
+
 /// Returns the number of the user with whose permissions this process runs, if the system has such numbers.
 #[allow(clippy::unnecessary_wraps, reason = "the same signature as on Windows")]
 pub(crate) fn user_id() -> Option<u32> {

@@ -66,6 +66,11 @@ pub(crate) fn exec_when_resumed(_: &mut Command, _: u32) -> io::Error {
 
 pub(crate) const fn wait_until_suspended(_: &Child) {}
 
+#[allow(clippy::unnecessary_wraps, reason = "the same signature as on Unix")]
+pub(crate) const fn report_ready() -> std::io::Result<()> {
+    Ok(())
+}
+
 pub(crate) const fn user_id() -> Option<u32> {
     None
 }
