@@ -97,7 +97,7 @@
 //! serializer can't rule out a copy. To compare it in these places, define [`Application::checksum`]:
 //!
 //! * Inside a type with `into`, a field with `with` or `serialize_with`, or a collection from any other crate that
-//!   serializes its elements one by one.
+//!   serializes its elements one by one or by value.
 //! * Inside a collection, `Box` or `Arc` that is itself the content of a `transparent` type, a flattened field, or a
 //!   newtype variant with `untagged` or with `tag` alone.
 //! * Inside an *indirect* value whose type has `rename`, `transparent` or a flattened field, or whose variant is a
@@ -105,9 +105,8 @@
 //!   indirect if it's an element, key or value of a collection, or the content of a `Box`, `Arc` or `Cow`. Its
 //!   fields aren't indirect, and neither is the state itself.
 //!
-//! If your own code copies a set into a string or a `Vec<u8>`, sort the copy. Do the same if an indirect value copies a
-//! set into a `Vec` and serializes that under its own type's name, for example `Members` with `into = "wire::Members"`.
-//! Otherwise, equal states can have different hashes.
+//! If your own code copies a set into a string or a `Vec<u8>`, sort the copy. Otherwise, equal states can have different
+//! hashes.
 //!
 //! A field in the state counts as absent if it's zero, `false`, `None` or empty. The bit pattern of a NaN isn't
 //! compared.

@@ -69,15 +69,16 @@ pub(crate) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
 /// * If the `order` is compared, a [list](super::order) is a map from positions to items.
 pub(super) fn stream_normalized(value: &impl Serialize, order: Order, sink: Sink<'_>) -> Result {
     let mut chunk = Vec::new();
-    let lists = ListFinder::new(order);
-    Encoder { sink: Some(&mut *sink), normalizes: true, lists, ..Encoder::new(&mut chunk) }.run(value)?;
+    ListFinder::run(order, &mut |lists| {
+        Encoder { sink: Some(&mut *sink), normalizes: true, lists, ..Encoder::new(&mut chunk) }.run(value)
+    })?;
     sink(&chunk)
 }
 
 impl<'a> Encoder<'a> {
     #[inline]
     const fn new(out: &'a mut Vec<u8>) -> Self {
-        let lists = ListFinder::new(Order::Ignored);
+        let lists = ListFinder::DISABLED;
         Self { out, sink: None, chunks: 0, normalizes: false, lists, types: 0, options: 0, byte: None }
     }
 

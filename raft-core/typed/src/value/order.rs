@@ -10,15 +10,15 @@
 //!
 //! * A field that lies within the value's memory, where no copy can be. Names don't matter here, so this sees through
 //!   `rename`, `transparent`, `flatten`, `tag` and `untagged`.
-//! * The elements of a collection that writes itself.
+//! * The elements of a list, and the elements that any other collection passes by reference when it writes itself.
 //! * The fields of a value behind a pointer, if it writes a struct or enum with its declared name, or is a tuple. The
-//!   encoder can't see where the pointer leads, and serde passes each element of a collection by reference.
-//!
-//! Only the last rule can take a copy for the original, namely one with the same name.
+//!   encoder can't see where the pointer leads, and serde passes each element of a collection by reference. A copy may
+//!   have the same name, so this excludes the local variables of the `serialize` methods, and borrowed slices.
 //!
 //! These rules are part of the digests in the log, and must not change between releases.
 
 use std::any::type_name;
+use std::hint::black_box;
 use std::ptr;
 
 /// Whether the hash of a state covers the order of its lists.
@@ -36,12 +36,18 @@ pub(super) struct ListFinder {
     declared: &'static str,
     /// The place of the next value.
     memory: Memory,
+    /// An address in the stack frame from which the encoder was called.
+    stack_base: usize,
 }
 
 /// The parts of a container that belong to the state itself.
 #[derive(Clone, Copy)]
 enum Owned {
     All,
+    /// The elements that are passed by reference. An iterator has just created the others.
+    References,
+    /// The fields that aren't [temporary](ListFinder::is_temporary).
+    Fields,
     Within(Memory),
     Nothing,
 }
@@ -85,13 +91,21 @@ struct TypeName<'a> {
 }
 
 impl ListFinder {
-    #[inline]
-    pub(super) const fn new(order: Order) -> Self {
+    /// Finds no lists.
+    pub(super) const DISABLED: Self =
+        Self { owned: Owned::Nothing, declared: "", memory: Memory { start: 0, end: 0 }, stack_base: 0 };
+
+    /// Calls `encode` with a finder for a whole state. This has a stack frame of its own, which separates the caller's
+    /// variables from those of `encode`.
+    #[inline(never)]
+    pub(super) fn run<R>(order: Order, encode: &mut dyn FnMut(Self) -> R) -> R {
         let owned = match order {
             Order::Ignored => Owned::Nothing,
             Order::Compared => Owned::All,
         };
-        Self { owned, declared: "", memory: Memory { start: 0, end: 0 } }
+        let finder = Self { owned, stack_base: ptr::from_ref(&owned).addr(), ..Self::DISABLED };
+        // The compiler must not inline `encode` into this frame.
+        black_box(encode)(finder)
     }
 
     /// Notes the type and the place of the next value.
@@ -108,10 +122,10 @@ impl ListFinder {
     #[inline]
     pub(super) fn enter(&mut self, shape: Shape<'_>) -> Scope {
         let outer = self.owned;
-        // Derived code wraps the fields of some variants in a temporary value. That isn't owned, but the rule for the
-        // container around it stays in force and recognizes the fields.
         let is_owned = match outer {
-            Owned::All => true,
+            Owned::All | Owned::References | Owned::Fields => true,
+            // Derived code wraps the fields of some variants in a temporary value. That isn't owned, but this rule stays
+            // in force and recognizes the fields.
             Owned::Within(Memory { start, end }) => start <= self.memory.start && self.memory.end <= end,
             Owned::Nothing => false,
         };
@@ -128,20 +142,41 @@ impl ListFinder {
     #[inline(never)]
     fn classify(&mut self, shape: Shape<'_>) -> bool {
         let TypeName { whole, id, is_behind_pointer } = TypeName::of(self.declared);
+        let is_copy = match self.owned {
+            Owned::References => !self.declared.starts_with('&'),
+            Owned::Fields => self.is_temporary(shape),
+            Owned::All | Owned::Within(_) | Owned::Nothing => false,
+        };
+        if is_copy {
+            self.owned = Owned::Nothing;
+            return false;
+        }
+
         let is_list =
             matches!(shape, Shape::Collection(_) | Shape::Elements) && (LISTS.contains(&id) || whole.starts_with('['));
-        let owns_all = match shape {
+        self.owned = match shape {
             // A state owns its data, so a list of references was collected for the serializer.
-            _ if is_list => !whole.contains('&'),
-            Shape::Named(name) => is_behind_pointer && name == id.1,
-            Shape::Tuple => is_behind_pointer && whole.starts_with(['(', '[']),
-            Shape::Collection(collection) => TypeName::of(collection).whole == whole,
+            _ if is_list && whole.contains('&') => Owned::Within(self.memory),
+            _ if is_list => Owned::All,
+            Shape::Named(name) if is_behind_pointer && name == id.1 => Owned::Fields,
+            Shape::Tuple if is_behind_pointer && whole.starts_with(['(', '[']) => Owned::All,
+            Shape::Collection(collection) if TypeName::of(collection).whole == whole => Owned::References,
             // This shape has no name, and `flatten` uses it too. Only the crates of the lists are known to write no
             // copies.
-            Shape::Elements => LISTS.iter().any(|list| list.0 == id.0),
+            Shape::Elements if LISTS.iter().any(|list| list.0 == id.0) => Owned::All,
+            _ => Owned::Within(self.memory),
         };
-        self.owned = if owns_all { Owned::All } else { Owned::Within(self.memory) };
-        is_list && owns_all
+        is_list && matches!(self.owned, Owned::All)
+    }
+
+    /// Whether the declared field is a local variable of a running `serialize` method, or a slice that may be borrowed
+    /// from one. The frames of those methods lie between the stack base and the frame of this call.
+    #[inline(never)]
+    fn is_temporary(&self, shape: Shape<'_>) -> bool {
+        let is_slice = self.declared.starts_with('[') && !matches!(shape, Shape::Tuple);
+        let stack_top = ptr::from_ref(black_box(&is_slice)).addr();
+        let frames = stack_top.min(self.stack_base)..stack_top.max(self.stack_base);
+        is_slice || frames.contains(&self.memory.start)
     }
 }
 
@@ -167,6 +202,8 @@ fn split_arguments(name: &str) -> Option<(&str, &str)> {
     let mut depth = 1;
     for (position, byte) in name.bytes().enumerate().rev() {
         match byte {
+            // The arrow of a function type closes nothing.
+            b'>' if name.get(..position)?.ends_with('-') => {}
             b'>' => depth += 1,
             b'<' if depth == 1 => return name.get(..position).zip(name.get(position + 1..)),
             b'<' => depth -= 1,

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, LinkedList, VecDeque};
+use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 
 use raft_core::StateMachine as _;
@@ -15,6 +16,14 @@ use crate::{Application, Typed};
 
 fn list(bytes: Vec<u8>) -> Vec<u64> {
     bytes.into_iter().map(u64::from).collect()
+}
+
+/// Whether the order is ignored in the state itself, and behind each kind of pointer.
+fn is_ignored<T: Serialize>(state: impl Fn(Vec<u8>) -> T) -> bool {
+    !order_counts(&state)
+        && !order_counts(|bytes| Box::new(state(bytes)))
+        && !order_counts(|bytes| vec![state(bytes)])
+        && !order_counts(|bytes| HashMap::from([(1, state(bytes))]))
 }
 
 #[test]
@@ -138,12 +147,6 @@ fn a2_the_order_in_a_copy_is_not_compared_whatever_its_attributes() {
     enum Tagged<T> {
         Newtype(T),
     }
-    fn is_ignored<T: Serialize>(state: impl Fn(Vec<u8>) -> T) -> bool {
-        !order_counts(&state)
-            && !order_counts(|bytes| Box::new(state(bytes)))
-            && !order_counts(|bytes| vec![state(bytes)])
-            && !order_counts(|bytes| HashMap::from([(1, state(bytes))]))
-    }
     let field = |bytes| Field { value: list(bytes) };
     assert!(is_ignored(|bytes| Converted(Stored::V1 { items: list(bytes) })));
     assert!(is_ignored(|bytes| Converted(Tagged::Newtype(field(bytes)))));
@@ -170,9 +173,68 @@ fn a2_the_order_in_a_copy_with_the_same_name_is_not_compared() {
             Self { items: members.0 }
         }
     }
-    assert!(!order_counts(|bytes| Members(list(bytes))));
-    assert!(!order_counts(|bytes| Some(Members(list(bytes)))));
-    assert!(!order_counts(|bytes| vec![Field { value: Members(list(bytes)) }]));
+    assert!(is_ignored(|bytes| Members(list(bytes))));
+    assert!(is_ignored(|bytes| Some(Members(list(bytes)))));
+    assert!(is_ignored(|bytes| Field { value: Members(list(bytes)) }));
+    assert!(order_counts(|bytes| vec![wire::Members { items: list(bytes) }]));
+}
+
+#[test]
+fn a2_the_order_in_a_copy_that_is_written_by_hand_is_not_compared() {
+    struct Members(Vec<u64>, Form);
+    #[derive(Clone, Copy)]
+    enum Form {
+        Vector,
+        Reference,
+        Slice,
+        Nested,
+    }
+    impl Serialize for Members {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            let copy = self.0.clone();
+            let mut fields = serializer.serialize_struct("Members", 1)?;
+            match self.1 {
+                Form::Vector => fields.serialize_field("items", &copy),
+                Form::Reference => fields.serialize_field("items", &copy.as_slice()),
+                Form::Slice => fields.serialize_field("items", copy.as_slice()),
+                Form::Nested => fields.serialize_field("items", &vec![Field { value: copy }]),
+            }?;
+            fields.end()
+        }
+    }
+    for form in [Form::Vector, Form::Reference, Form::Slice, Form::Nested] {
+        assert!(is_ignored(|bytes| Members(list(bytes), form)));
+    }
+}
+
+#[test]
+fn a2_the_order_in_a_copy_from_the_iterator_of_a_collection_is_not_compared() {
+    struct MultiMap(Vec<u64>);
+    impl IntoIterator for &MultiMap {
+        type Item = (u8, Vec<u64>);
+        type IntoIter = std::iter::Once<Self::Item>;
+        fn into_iter(self) -> Self::IntoIter {
+            std::iter::once((1, self.0.clone()))
+        }
+    }
+    impl Serialize for MultiMap {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_map(self)
+        }
+    }
+    assert!(is_ignored(|bytes| MultiMap(list(bytes))));
+}
+
+#[test]
+fn a2_the_order_is_compared_in_a_type_whose_name_has_an_arrow() {
+    assert!(order_counts(|bytes| Vec::from_iter(bytes.into_iter().map(|id| (id, PhantomData::<fn() -> u8>)))));
+}
+
+#[test]
+fn a2_a_state_has_the_same_hash_on_the_stack_as_on_the_heap() {
+    let state = Cow::<Field<Vec<u64>>>::Owned(Field { value: vec![1, 2] });
+    assert_eq!(value_hash(&state), value_hash(&Box::new(state.clone())));
+    assert!(order_counts(|bytes| Cow::<Field<_>>::Owned(Field { value: list(bytes) })));
 }
 
 #[test]
