@@ -65,8 +65,8 @@
 //! exceptions:
 //!
 //! * An old release drops unknown fields from a state that was written by a release with a higher version. This is what
-//!   makes a rollback possible, so don't use a new field until its version is active. A renamed field counts as new
-//!   even if it has an `alias`, so keep its stored name with `#[serde(rename)]`.
+//!   makes a rollback possible, so don't use a new field until its version is active. The old release can't tell a
+//!   renamed field from a new one, even if it has an `alias`, so keep the stored name with `#[serde(rename)]`.
 //! * The search for dropped data is bounded, so it can miss something if many values arrive under an `alias` or change
 //!   their type. In that case, only `version_of` keeps a command from reaching an old server.
 //!

@@ -108,3 +108,21 @@ fn v1_many_fields_with_an_alias_neither_count_as_dropped_nor_hide_a_dropped_one(
     contacts["999"]["mail"] = "ada@mail.example".into();
     assert_eq!(read::<HashMap<String, Tagged>, 1>(contacts).err().as_deref(), Some(DROPS_DATA));
 }
+
+#[test]
+fn v4_a_rollback_drops_a_new_field_that_was_filled_early_even_if_an_old_field_is_absent() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Old {
+        mail: Option<String>,
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Replaced {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        mail: Option<String>,
+        email: Option<String>,
+    }
+    let stored = Typed::new(Release::<_, 2>(Some(Replaced { mail: None, email: Some("ada@mail.example".into()) })));
+    let mut rolled_back = Typed::new(Release::<Old, 1>(None));
+    rolled_back.restore(&mut stored.snapshot().into_bytes().unwrap()[..].into()).unwrap();
+    assert_eq!(rolled_back.application().0, Some(Old { mail: None }));
+}
