@@ -142,7 +142,7 @@ impl FrozenState {
         Ok(self.verify)
     }
 
-    /// Encodes and verifies the whole snapshot in memory, for tests and tools.
+    /// Encodes and verifies the whole snapshot in memory.
     ///
     /// # Errors
     /// The state cannot be encoded, or the result is refused by its verification.

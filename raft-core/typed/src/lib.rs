@@ -436,6 +436,14 @@ impl<A: Application> StateMachine for Typed<A> {
         state::with_header(frozen, &(self.command_digest.hash, self.version))
     }
 
+    /// Takes a snapshot, which has none of the deleted data that is still in the log. The server can't read a backup back
+    /// to verify it, so this does that in memory before it passes on any bytes.
+    fn backup(&self) -> Option<(Digest, FrozenState)> {
+        let digest = self.digest();
+        let snapshot = self.snapshot();
+        Some((digest, FrozenState::stream(move |out| out.append(&snapshot.into_bytes()?))))
+    }
+
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let (command_digest, version) = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
         (self.application, self.order) = state::read(snapshot, version).map_err(RestoreError::new)?;
@@ -737,6 +745,7 @@ mod tests {
     fn s11_a_state_that_is_decoded_to_another_one_has_no_snapshot() {
         let state = Lossy { unread: 1, ..Lossy::default() };
         assert!(encode_initial_state(&state).is_err());
+        assert!(Typed::new(state.clone()).backup().unwrap().1.write_to(&mut |_| panic!("it's unverified")).is_err());
         assert!(Typed::new(state).snapshot().into_bytes().unwrap_err().to_string().contains("another state"));
         let unordered = (0..1000).map(|key| (key, f64::NAN)).collect();
         assert!(Typed::new(Lossy { unordered, ..Lossy::default() }).snapshot().into_bytes().is_ok());

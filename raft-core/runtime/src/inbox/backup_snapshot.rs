@@ -40,7 +40,7 @@ struct FreshSnapshot {
 
 impl BackupSnapshot {
     /// Returns the chunk at `offset`, like [`ServerView::snapshot_chunk`]. Offset 0 begins a backup, whose chunks must
-    /// then be requested in order.
+    /// then be requested in order. An empty first chunk that isn't the last one means that the caller must ask again.
     ///
     /// # Errors
     /// The outer error means that the server doesn't respond, and the inner one that it can't provide the chunk.
@@ -49,12 +49,12 @@ impl BackupSnapshot {
         inbox: &Inbox,
         offset: u64,
     ) -> Result<Result<Option<SnapshotChunk>, StorageError>, Error> {
-        if offset == 0 {
-            // Release the previous state first, so that a client never holds two.
-            self.fresh = None;
-            self.fresh = FreshSnapshot::capture(inbox).await?;
+        // Any other request ends the previous backup, so that a client never holds two states.
+        let mut fresh = self.fresh.take().filter(|fresh| fresh.offset == offset);
+        if fresh.is_none() && offset == 0 {
+            fresh = FreshSnapshot::capture(inbox).await?;
         }
-        let Some(mut fresh) = self.fresh.take_if(|fresh| fresh.offset == offset) else {
+        let Some(mut fresh) = fresh else {
             return inbox.inspect(move |server| installed_chunk(server, offset)).await;
         };
 
@@ -88,8 +88,15 @@ impl FreshSnapshot {
     }
 
     async fn next_chunk(&mut self) -> Result<SnapshotChunk, SnapshotError> {
-        let data = self.chunks.recv().await.ok_or_else(abandoned)??;
         let offset = self.offset;
+        // A state machine may verify its whole state before the first chunk, which can outlast a client's deadline.
+        let next = self.chunks.recv();
+        let received = if offset == 0 { timeout(FIRST_CHUNK_WAIT, next).await } else { Ok(next.await) };
+        let Ok(received) = received else {
+            return Ok(SnapshotChunk { meta: self.meta.clone(), offset, done: false, data: Bytes::new() });
+        };
+
+        let data = received.ok_or_else(abandoned)??;
         self.offset += data.len() as u64;
         Ok(SnapshotChunk { meta: self.meta.clone(), offset, done: data.is_empty(), data })
     }
@@ -140,3 +147,25 @@ fn abandoned() -> SnapshotError {
 /// The longest wait for the state machine, and for the reader of the chunks. A frozen state keeps the values that are
 /// overwritten meanwhile in memory, so a stalled reader must not hold it forever.
 const PAUSE_MAX: Duration = Duration::from_mins(1);
+
+/// The longest time for which a request waits for the first chunk. It's well below a client's default deadline.
+const FIRST_CHUNK_WAIT: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests {
+    use raft_core::Configuration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_for_a_slow_first_chunk_returns_an_empty_one() {
+        let (sender, chunks) = mpsc::channel(1);
+        let mut fresh = FreshSnapshot { meta: SnapshotMeta::genesis(Configuration::new([])), offset: 0, chunks };
+        let waiting = fresh.next_chunk().await.unwrap();
+        assert_eq!((waiting.offset, waiting.data, waiting.done), (0, Bytes::new(), false));
+
+        sender.send(Ok("state".into())).await.unwrap();
+        let first = fresh.next_chunk().await.unwrap();
+        assert_eq!((first.offset, first.data, first.done), (0, "state".into(), false));
+    }
+}

@@ -5,14 +5,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Message, NodeId, StateMachine as _, Storage};
+use raft_core::error::RestoreError;
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Message, NodeId, StateMachine, Storage};
 use raft_runtime::{
-    BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft,
-    Replicated as _, ServerError, StorageContext,
+    BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft, Raw,
+    Replicated as _, ServerError, StorageContext, TestCluster,
 };
 use raft_suite::internals::short_hash;
 
-use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three, virtual_options};
+use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three, virtual_options};
 
 /// A database that fails after a number of commits.
 #[derive(Clone, Default)]
@@ -68,39 +70,78 @@ impl OpenStorage for Chained {
     }
 }
 
-fn builder<S: OpenStorage>(id: u32, storage: S) -> Builder<Journal, S> {
+/// The first byte of each command. It provides no fresh state, so its backups have log entries.
+#[derive(Clone, Default)]
+struct Numbers(Vec<u8>);
+
+impl StateMachine for Numbers {
+    fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
+        self.0.push(command[0]);
+        Bytes::new()
+    }
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+    fn snapshot(&self) -> FrozenState {
+        FrozenState::from_bytes(self, self.0.clone())
+    }
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        self.0 = snapshot.remaining()?.to_vec();
+        Ok(())
+    }
+    fn digest(&self) -> Digest {
+        Digest(std::array::from_fn(|position| self.0.get(position).copied().unwrap_or(0)))
+    }
+}
+
+async fn numbers(raft: &Raft<Raw<Numbers>>) -> Vec<u8> {
+    raft.read(|numbers| numbers.0.clone()).await.unwrap()
+}
+
+/// Restores the backup of a journal, and returns its numbers.
+async fn restored_journal(backup: &Path) -> Vec<u64> {
+    let database = Database::default();
+    let builder = || Raft::builder(virtual_options(1, 3)).storage(database.clone());
+    builder().restore(backup, Journal::default()).await.unwrap();
+    let raft = builder().transport(|_| Ok(Vec::<Message>::new())).start(Journal::default()).await.unwrap();
+    journal(&raft.with_timeout(PATIENCE)).await
+}
+
+fn builder<S: OpenStorage>(id: u32, storage: S) -> Builder<Raw<Numbers>, S> {
     Raft::builder(virtual_options(id, 3)).storage(storage)
 }
 
-async fn start(id: u32, storage: impl OpenStorage) -> Result<Raft<Journal>, ServerError> {
-    let started = builder(id, storage).transport(|_| Ok(Vec::<Message>::new())).start(Journal::default());
+async fn start(id: u32, storage: impl OpenStorage) -> Result<Raft<Raw<Numbers>>, ServerError> {
+    let started = builder(id, storage).transport(|_| Ok(Vec::<Message>::new())).start(Raw::default());
     Ok(started.await?.with_timeout(PATIENCE))
 }
 
-/// A follower's backup of the journal `[1, 2, 3]`. If there is a snapshot, it covers the first command.
+/// A follower's backup of the numbers `[1, 2, 3]`. If there is a snapshot, it covers the first command.
 async fn back_up(dir: &Path, has_snapshot: bool) -> PathBuf {
-    let (_cluster, leader, follower) = three().await;
-    follower.write(Command::Push(1)).await.unwrap();
+    let cluster = TestCluster::start(3, Raw::<Numbers>::default).await;
+    let leader = cluster.leader().await.with_timeout(PATIENCE);
+    let follower = cluster.server(next(leader.id())).with_timeout(PATIENCE);
+    follower.write(vec![1]).await.unwrap();
     if has_snapshot {
         follower.snapshot().await.unwrap();
     }
     for number in [2, 3] {
-        leader.write(Command::PushPadded(number, Bytes::from(vec![0; 700_000]))).await.unwrap();
+        leader.write(vec![number; 700_000]).await.unwrap();
     }
     let path = dir.join(format!("backup-{has_snapshot}"));
     follower.backup(&path).await.unwrap();
     path
 }
 
-/// Restores a backup, appends a number, and returns the journal and a new backup.
-async fn continue_from(backup: &Path, storage: impl OpenStorage + Clone, number: u64) -> (Vec<u64>, PathBuf) {
-    builder(1, storage.clone()).restore(backup, Journal::default()).await.unwrap();
+/// Restores a backup, appends a number, and returns the numbers and a new backup.
+async fn continue_from(backup: &Path, storage: impl OpenStorage + Clone, number: u8) -> (Vec<u8>, PathBuf) {
+    builder(1, storage.clone()).restore(backup, Raw::default()).await.unwrap();
     let raft = start(1, storage).await.unwrap();
-    raft.write(Command::Push(number)).await.unwrap();
+    raft.write(vec![number]).await.unwrap();
     assert_eq!(status(&raft).configuration.members(), [NodeId(1)]);
     let path = backup.with_added_extension("next");
     raft.backup(&path).await.unwrap();
-    (journal(&raft).await, path)
+    (numbers(&raft).await, path)
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,8 +154,8 @@ async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
         let (_, backup) = continue_from(&backup, Chained(Arc::default(), known), 4).await;
         let (_, backup) = continue_from(&backup, Chained(Arc::default(), known), 5).await;
         let (_, backup) = continue_from(&backup, Chained(Arc::default(), short_hash), 6).await;
-        let (journal, backup) = continue_from(&backup, Database::default(), 7).await;
-        assert_eq!(journal, [1, 2, 3, 4, 5, 6, 7]);
+        let (numbers, backup) = continue_from(&backup, Database::default(), 7).await;
+        assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7]);
         assert_eq!(BackupInfo::verify(&backup).unwrap().members.members(), [NodeId(1)]);
     }
 }
@@ -122,7 +163,7 @@ async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
 #[tokio::test(start_paused = true)]
 async fn m12_an_imported_state_does_not_have_the_index_of_a_first_no_op() {
     let storage = Chained(Arc::default(), short_hash);
-    builder(1, storage.clone()).import(Journal::default()).await.unwrap();
+    builder(1, storage.clone()).import(Raw::default()).await.unwrap();
     let imported = storage.0.lock().unwrap().take().unwrap();
     assert_eq!(imported.snapshot_meta().unwrap().last_included_index, LogIndex(2));
 }
@@ -135,11 +176,11 @@ async fn d16_no_server_starts_with_a_part_of_a_backup() {
     for commits in 2.. {
         let database = Database::default();
         *database.commits_left.lock().unwrap() = Some(commits);
-        let restored = builder(1, database.clone()).restore(&backup, Journal::default()).await;
+        let restored = builder(1, database.clone()).restore(&backup, Raw::default()).await;
         *database.commits_left.lock().unwrap() = None;
         if restored.is_ok() {
             assert!(commits >= 7, "the restore takes only {commits} commits");
-            assert_eq!(journal(&start(1, database).await.unwrap()).await, [1, 2, 3]);
+            assert_eq!(numbers(&start(1, database).await.unwrap()).await, [1, 2, 3]);
             return;
         }
         assert!(matches!(start(1, database.clone()).await, Err(ServerError::RestoreInterrupted)), "{commits}");
@@ -152,7 +193,7 @@ async fn d16_a_refused_restore_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let backup = back_up(dir.path(), false).await;
     let database = Database::default();
-    let restore = async |id, path: &Path| builder(id, database.clone()).restore(path, Journal::default()).await;
+    let restore = async |id, path: &Path| builder(id, database.clone()).restore(path, Raw::default()).await;
     assert!(matches!(restore(2, &backup).await, Err(BackupError::NotFirst { first: NodeId(1) })));
     let cut = dir.path().join("cut");
     let bytes = std::fs::read(&backup).unwrap();
@@ -191,4 +232,30 @@ async fn a_server_without_a_leader_saves_what_it_has_applied() {
     assert!(saved.may_be_old && saved == BackupInfo::verify(&old).unwrap());
     let digest = |path| BackupInfo::replay(path, Journal::default().machine()).unwrap().digest();
     assert_eq!(digest(&old), digest(&fresh));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backup_of_an_application_has_nothing_that_has_left_its_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup");
+    let (_cluster, _, follower) = three().await;
+    follower.write(Command::PushPadded(1, Bytes::from("secret"))).await.unwrap();
+    follower.backup(&path).await.unwrap();
+    assert!(!String::from_utf8_lossy(&std::fs::read(&path).unwrap()).contains("secret"));
+    assert_eq!(status(&follower).snapshot_index, LogIndex(0));
+    assert_eq!(restored_journal(&path).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backup_of_an_application_ends_before_a_command_that_has_panicked() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup");
+    let (_cluster, leader, _) = three().await;
+    leader.write(Command::Push(1)).await.unwrap();
+    leader.write(Command::Panic).await.unwrap_err();
+    let before_panic = leader.stopped().await.panicked_step().unwrap().index.prev();
+    let mut status = leader.status();
+    drop(status.wait_for(|status| status.as_ref().is_some_and(|it| it.last_applied == before_panic)).await.unwrap());
+    assert!(leader.backup(&path).await.unwrap().may_be_old);
+    assert_eq!(restored_journal(&path).await, [1]);
 }

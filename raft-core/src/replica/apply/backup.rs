@@ -9,6 +9,7 @@ use alloc::boxed::Box;
 use core::fmt;
 
 use super::applier::Applier;
+use super::panics::catch;
 use crate::replica::Replica;
 use crate::traits::snapshot_stream::FrozenState;
 use crate::traits::state_machine::StateMachine;
@@ -16,8 +17,8 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::message::SnapshotMeta;
 
-/// Receives the state for a backup, on the thread of a task. It's dropped without a call if the server halts first, or
-/// can't read its storage.
+/// Receives the state for a backup, on the thread of a task. It's dropped without a call if the server halts first or
+/// can't read its storage, or if the state machine panics.
 pub struct BackupReceiver(Box<dyn FnOnce(SnapshotMeta, FrozenState) + Send>);
 
 /// A state to capture at the beginning of a task.
@@ -59,9 +60,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 }
 
 impl BackupCapture {
-    /// Freezes the state, and passes it on.
+    /// Freezes the state, and passes it on. A panic only fails the backup, because it can't have changed the state.
     pub(super) fn run<M: StateMachine>(self, applier: &Applier<M>) {
-        let Some((digest, frozen)) = applier.machine.backup() else { return };
+        let Ok(Some((digest, frozen))) = catch(|| applier.machine.backup()) else { return };
         let state = Some(digest.comparable(applier.facts.versions, applier.version));
         (self.receiver.0)(SnapshotMeta { state, ..self.meta }, frozen);
     }
