@@ -4,6 +4,7 @@
 //! * `founding.rs`: empty servers agree on the first configuration of a cluster.
 //! * `greeting.rs`: servers compare their settings and lineages before they work together.
 //! * `incarnation.rs`: a server that has lost its disk no longer counts as a member.
+//! * `initial_state.rs`: only a state that the servers have compared becomes the initial one.
 //! * `lineage.rs`: servers whose logs have different origins never work together.
 //! * `old_copy.rs`: a server that starts from an old copy of its disk doesn't outvote one that has the data.
 //! * `protocol_28.rs`: greetings for servers of the previous release.
@@ -15,6 +16,7 @@ mod forwarding;
 pub(crate) mod founding;
 pub(crate) mod greeting;
 pub(crate) mod incarnation;
+mod initial_state;
 pub(crate) mod lineage;
 mod old_copy;
 pub(crate) mod protocol_28;

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use raft_core::error::InitRefusal;
-use raft_core::{LogIndex, NodeId};
+use raft_core::message::Body;
+use raft_core::{LogIndex, Message, NodeId};
 use raft_runtime::{Error, InitError, Raft, RaftOptions, Rejection, TestCluster};
 use tokio::time::sleep;
 
 use crate::hosts::{self, Disks};
 use crate::network::{Network, lists_only_itself};
-use crate::support::{Command, Journal, journal, status, virtual_options};
+use crate::support::{Command, Journal, PATIENCE, journal, status, virtual_options};
 
 const THREE: [(u32, u32); 3] = [(1, 1), (2, 2), (3, 3)];
 const THIRD_DIFFERS: InitRefusal = InitRefusal::OtherInitialState(NodeId(3));
@@ -102,6 +103,49 @@ async fn n10_the_first_request_may_arrive_at_a_server_that_has_restarted_or_join
         };
         assert_eq!(journal(&other).await, [7]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn n10_a_founder_that_restarts_with_another_state_before_the_first_election_does_not_write_it() {
+    for becomes_leader in [false, true] {
+        let network = Network::default();
+        let [_one, _two, three] = found_without_election(&network).await;
+        three.shutdown().await.unwrap();
+        let three = network.start_as(3, Journal(vec![3]), |_| ()).await;
+        network.drop_if(if becomes_leader { is_campaign_unless_of::<3> } else { is_campaign_unless_of::<1> });
+        assert_eq!(journal(&three.with_timeout(PATIENCE)).await, [7]);
+        assert_eq!(status(&three).leader == Some(NodeId(3)), becomes_leader);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn n10_founders_that_all_restart_with_different_states_wait_until_a_majority_has_the_same_one() {
+    let network = Network::default();
+    for raft in found_without_election(&network).await {
+        raft.shutdown().await.unwrap();
+    }
+    let start = async |id: u32| network.start_as(id, Journal(vec![id.into()]), |_| ()).await;
+    let [one, _two, three] = [start(1).await, start(2).await, start(3).await];
+    network.heal();
+    assert_eq!(refusal(one.write(Command::Push(8)).await), InitRefusal::OtherInitialState(NodeId(2)));
+
+    three.shutdown().await.unwrap();
+    let three = network.start_as(3, Journal(vec![1]), |_| ()).await;
+    assert_eq!(journal(&three.with_timeout(PATIENCE)).await, [1]);
+}
+
+/// Lets three servers with the initial state `[7]` found a cluster, but drops their requests for votes.
+async fn found_without_election(network: &Network) -> [Raft<Journal>; 3] {
+    network.drop_if(is_campaign_unless_of::<0>);
+    let start = async |id| network.start_as(id, Journal(vec![7]), |_| ()).await;
+    let servers = [start(1).await, start(2).await, start(3).await];
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(servers.each_ref().map(|raft| status(raft).last_index), [LogIndex(1); 3]);
+    servers
+}
+
+fn is_campaign_unless_of<const ID: u32>(message: &Message) -> bool {
+    matches!(message.body, Body::PreVote(_) | Body::RequestVote(_)) && message.from != NodeId(ID)
 }
 
 /// Starts two servers with the initial state `[7]`, and a third with an empty one.

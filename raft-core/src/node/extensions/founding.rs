@@ -15,9 +15,8 @@
 //! The initial member with the lowest id proposes by itself. Servers that wait to join a cluster only promise a
 //! proposal from `init`, which any one of them can receive. Term 1 has no leader, so no other entry has that term.
 //!
-//! The founders must also have the same [initial state](crate::Config::initial_state_hash), because only one of them
-//! writes it to the log. A promise doesn't cover that state, so the same disks can finish the founding once the
-//! operator has corrected it.
+//! The founders must also have the same initial state (`initial_state.rs`). A promise doesn't cover that state, so the
+//! same disks can finish the founding once the operator has corrected it.
 //!
 //! A storage without incarnations skips all of this, and starts as in the paper.
 //!
@@ -81,28 +80,6 @@ impl<S: Storage> Node<S> {
         let proposal = self.founding.proposal.clone();
         let is_stalled = present.len() < members.voters().len() || proposal.is_some();
         if is_stalled { Some(StalledFounding { members, present, proposal }) } else { None }
-    }
-
-    /// Returns the refusal to found a cluster with a server that was given a different initial state.
-    ///
-    /// It lasts until that server reports the same state. Otherwise the others would stand in for the server as soon as
-    /// the operator stops it, and their state would win after all.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn initial_state_conflict(&self) -> Option<InitRefusal> {
-        if !self.is_empty() {
-            return None;
-        }
-        let mut conflict = None;
-        for id in self.other_founders() {
-            match self.peers.report(id, self.now, u64::MAX) {
-                // The cluster exists already, so the initial states don't matter.
-                Some(Err(InitRefusal::NotEmpty(_))) => return None,
-                Some(Err(refusal @ InitRefusal::OtherInitialState(_))) => conflict = conflict.or(Some(*refusal)),
-                _ => {}
-            }
-        }
-        conflict
     }
 
     /// Returns this server's report, or the reason why it can't be a founder.

@@ -205,18 +205,17 @@ impl<S: Storage> Node<S> {
 
     /// Records that a peer has greeted this server, and whether it could be a founder.
     fn record_report(&mut self, from: NodeId, greeting: &Greeting, has_other_setting: bool) {
+        let has_same_state = greeting.initial_state_hash == self.config.initial_state_hash;
         let report = match &greeting.report {
             // A transport authenticates the sender, so a report counts only for that server.
             Ok(server) if server.id != from => return self.drop_message(from, PeerFault::Misrouted),
             Ok(_) if has_other_setting => Err(InitRefusal::OtherSettings(from)),
-            Ok(_) if greeting.initial_state_hash != self.config.initial_state_hash => {
-                Err(InitRefusal::OtherInitialState(from))
-            }
+            Ok(_) if !has_same_state => Err(InitRefusal::OtherInitialState(from)),
             report => report.clone(),
         };
         let is_listed = self.configurations.current().is_member(from) || self.config.addresses.contains_key(&from);
         let is_wanted = is_listed || self.other_founders().contains(&from);
-        self.peers.record_greeting(from, report, self.now, is_wanted);
+        self.peers.record_greeting(from, report, has_same_state, self.now, is_wanted);
     }
 
     /// Returns the difference between the two lists of initial members, if both servers would found a cluster by

@@ -20,8 +20,7 @@ use crate::types::{Incarnation, LogIndex, NodeId, Term};
 /// The reports of the peers, and the refused peers.
 #[derive(Clone, Debug)]
 pub(crate) struct KnownPeers {
-    /// Whether each peer could be a founder by its last greeting, and the tick of that greeting.
-    reports: BTreeMap<NodeId, (Result<EmptyServer, InitRefusal>, u64)>,
+    reports: BTreeMap<NodeId, PeerReport>,
     /// The most up-to-date entry that a peer of this lineage has reported as committed, and that peer.
     committed: Option<(NodeId, (Term, LogIndex))>,
     /// The tick at which a server that has just started stops waiting for the greetings of the other voters.
@@ -35,6 +34,19 @@ pub(crate) struct KnownPeers {
     /// Whether a peer was reported whose storage is closed, so that it cannot greet.
     has_found_closed_peer: bool,
     refused: BTreeMap<NodeId, RefusedPeer>,
+}
+
+/// The last greeting of a peer.
+#[derive(Clone, Debug)]
+struct PeerReport {
+    /// Whether the peer could be a founder.
+    founder: Result<EmptyServer, InitRefusal>,
+    /// The tick of the greeting.
+    received_at: u64,
+    /// Whether the peer was given the same initial state as this server.
+    has_same_state: bool,
+    /// Whether that was true for any of its greetings.
+    had_same_state: bool,
 }
 
 /// A peer whose messages this server drops.
@@ -70,13 +82,25 @@ impl KnownPeers {
     pub(crate) fn record_greeting(
         &mut self,
         peer: NodeId,
-        report: Result<EmptyServer, InitRefusal>,
+        founder: Result<EmptyServer, InitRefusal>,
+        has_same_state: bool,
         now: u64,
         is_wanted: bool,
     ) {
         if is_wanted || self.reports.len() < Self::PEERS_MAX {
-            self.reports.insert(peer, (report, now));
+            let had_same_state = has_same_state || self.had_same_initial_state(peer);
+            self.reports.insert(peer, PeerReport { founder, received_at: now, has_same_state, had_same_state });
         }
+    }
+
+    /// Whether this peer has reported this server's initial state at any time since this server's start.
+    pub(crate) fn had_same_initial_state(&self, peer: NodeId) -> bool {
+        self.reports.get(&peer).is_some_and(|report| report.had_same_state)
+    }
+
+    /// Whether the last greeting of this peer had a different initial state.
+    pub(crate) fn has_other_initial_state(&self, peer: NodeId) -> bool {
+        self.reports.get(&peer).is_some_and(|report| !report.has_same_state)
     }
 
     /// Whether this peer has sent a greeting since this server's start.
@@ -86,7 +110,7 @@ impl KnownPeers {
 
     /// Returns the last report of a peer, unless it's `lifetime` ticks old. That the peer has data never expires.
     pub(crate) fn report(&self, peer: NodeId, now: u64, lifetime: u64) -> Option<&Result<EmptyServer, InitRefusal>> {
-        let (report, received_at) = self.reports.get(&peer)?;
+        let PeerReport { founder: report, received_at, .. } = self.reports.get(&peer)?;
         let is_valid = now.saturating_sub(*received_at) < lifetime || matches!(report, Err(InitRefusal::NotEmpty(_)));
         if is_valid { Some(report) } else { None }
     }
