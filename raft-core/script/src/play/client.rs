@@ -24,7 +24,7 @@ pub struct Clients {
 pub struct Client {
     server: u32,
     command: String,
-    /// `None` while the client waits. A later crash does not take a reply back.
+    /// `None` while the client waits. A later crash does not take a reply back, but a reply replaces [`NO_RESULT`].
     outcome: Option<String>,
     /// Only a get has one.
     #[serde(skip)]
@@ -52,8 +52,8 @@ impl Clients {
     /// Updates the clients after the interpreter has executed a line of a script.
     pub fn observe(&mut self, line: &str, interpreter: &Interpreter) {
         let Some(mut client) = self.new_client(line, &interpreter.cluster).or(self.latest.take()) else { return };
-        if client.outcome.is_none() {
-            client.outcome = self.outcome(&client, interpreter);
+        if matches!(client.outcome.as_deref(), None | Some(NO_RESULT)) {
+            client.outcome = self.outcome(&client, interpreter).or(client.outcome);
         }
         self.latest = Some(client);
     }
@@ -112,7 +112,7 @@ impl Clients {
             Some(_) => cluster.down.contains(&client.server),
             None => cluster.node(client.server).role() != RoleName::Leader,
         };
-        if is_abandoned { Some("no result".into()) } else { None }
+        if is_abandoned { Some(NO_RESULT.into()) } else { None }
     }
 }
 
@@ -128,3 +128,6 @@ fn value(cluster: &Cluster, id: u32, key: &str) -> String {
 }
 
 const REFUSED: &str = "refused";
+
+/// The server has crashed or stepped down. A later leader may still commit the write.
+const NO_RESULT: &str = "no result";

@@ -66,6 +66,24 @@ fn an_impossible_move_changes_nothing() {
 }
 
 #[test]
+fn a_client_without_a_result_succeeds_once_its_server_executes_the_write() {
+    let cases = [
+        // Server 1 has crashed and restarted since the write.
+        (LOST_ENTRY, "", "no result"),
+        (LOST_ENTRY, "s s s s", "success"),
+        (LOST_ENTRY, "s s s s c1", "success"),
+        (THREE_SERVERS, "w1 t c1 e2 t t t t t t t t", "no result"),
+        (THREE_SERVERS, "w1 t c1 e2 t t t t t t t t r1 t t t t t t t t t t", "success"),
+        // A restarted server has forgotten the get.
+        (THREE_SERVERS, "g1 c1 r1 t", "no result"),
+    ];
+    for (scene, moves, outcome) in cases {
+        let picture = serde_json::to_value(play(scene, moves).picture()).unwrap();
+        assert_eq!(picture["client"]["outcome"], outcome, "scene {scene}: {moves}");
+    }
+}
+
+#[test]
 fn a_play_has_limits() {
     for (word, limit) in [("w1", "writes"), ("e2", "messages"), ("t", "length")] {
         let mut play = play(THREE_SERVERS, "");
