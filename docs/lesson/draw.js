@@ -17,6 +17,7 @@
 //     "remark": "voters 1 2 3" }       optional: a line below its log
 //   message = {"from": 1, "to": 2, "kind": "vote"}     the kinds are the names of `MessageKind`
 //   cut = [[1, 2]]                                     links that lose the messages of both directions
+//   committed = [{"term": 4, "first": 3, "last": 5}]   the terms of committed entries, which "terms" may no longer have
 'use strict';
 
 const $ = id => document.getElementById(id);
@@ -195,7 +196,7 @@ function addSymbol(parent, kind) {
 // ==== Logs ==================================================================================================================
 
 /** Draws one row per server. All rows show the same `columns` indexes, which include the end of the longest log. */
-function drawLogs(servers, columns) {
+function drawLogs(servers, columns, committed = []) {
   const logs = $('logs');
   const first = Math.max(1, ...servers.map(server => lastColumn(server) - columns + 1));
   const indexes = Array.from({ length: columns }, (_, at) => first + at);
@@ -205,13 +206,41 @@ function drawLogs(servers, columns) {
   add(logs, 'span', { style: 'text-align: left' }, isNarrow ? '' : 'index');
   for (const index of indexes) add(logs, 'span', {}, index < 1000 ? index : `…${String(index).slice(-2)}`);
   const hasRoomForContents = logs.lastChild.clientWidth >= 36;
+  const lastTerm = server => server.terms.at(-1) ?? 0;
+  const [newest] = servers.filter(server => server.terms).sort((a, b) => lastTerm(b) - lastTerm(a) || b.last - a.last);
   for (const server of servers) {
     add(logs, 'span', { class: `name ${look(server)}` }, isNarrow ? server.id : `server ${server.id}`);
     for (const index of indexes.filter(index => index <= server.last)) drawEntry(server, index, hasRoomForContents);
     if (server.progress) drawProgress(server.progress, first);
-    const remark = [whyNoEntries(server, first), server.progress && progressText(server.progress), server.remark].filter(Boolean).join('; ');
-    if (remark) add(logs, 'span', { class: 'remark' }, remark);
+    const divergence = hiddenDivergence(server, newest, committed, first);
+    const remarks = [divergence, whyNoEntries(server, first), server.progress && progressText(server.progress), server.remark];
+    const remark = remarks.filter(Boolean).join('; ');
+    if (remark) add(logs, 'span', { class: divergence ? 'remark diverged' : 'remark' }, remark);
   }
+}
+
+/** The term of an entry, or undefined if the server has not reported it. */
+const termAt = ({ terms, last }, index) => terms[terms.length - 1 - (last - index)];
+
+/** The term that an entry has if it is committed or in the log of `reference`, or undefined if that is unknown. */
+const expectedTerm = (index, reference, committed) =>
+  committed.find(({ first, last }) => first <= index && index <= last)?.term ?? termAt(reference, index);
+
+/** The first uncommitted entry of a server that has another term than expected, as `{ index, term, expected }`. */
+function firstConflict(server, reference, committed) {
+  const entries = (server.terms ?? []).map((term, at, terms) => {
+    const index = server.last - terms.length + 1 + at;
+    return { index, term, expected: expectedTerm(index, reference, committed) };
+  });
+  return entries.find(({ index, term, expected = term }) => index > server.commit && term !== expected);
+}
+
+/** Describes a conflict that lies before the first column. Without this remark, the log would seem to be merely behind. */
+function hiddenDivergence(server, newest, committed, firstShown) {
+  const conflict = firstConflict(server, newest, committed);
+  if (conflict) return conflict.index < firstShown ? `diverged: entry ${conflict.index} has term ${conflict.term}, not ${conflict.expected}` : '';
+  const isUnchecked = server.commit < server.last && server.last < firstShown && expectedTerm(server.last, newest, committed) === undefined;
+  return isUnchecked ? `may have diverged after index ${server.commit}` : '';
 }
 
 /** The highest index that the row of a server needs. */

@@ -4,8 +4,8 @@
 // move, and an error enters the page as text only.
 'use strict';
 
-/** The demo serves this page without the other files of the repository. */
-const isInDemo = REPOSITORY === null && location.pathname === '/lesson.html';
+/** The address of the repository's files, or null if this page is served without them, as in the demo. */
+const repository = REPOSITORY ?? (new URL('.', location).pathname.endsWith('/docs/') ? '../' : null);
 
 const game = new Game();
 const board = new Board(move);
@@ -57,9 +57,12 @@ function connectControls() {
 function pressKey(event) {
   // A presenter's remote control sends PageUp and PageDown, or the arrows.
   const { back, forward } = pagingButtons();
-  const button = { ArrowLeft: back, PageUp: back, ArrowRight: forward, PageDown: forward, r: 'run', s: 'step', u: 'undo' }[event.key];
-  // With a modifier, the key belongs to the browser. In the code, the arrows scroll.
-  if (!button || event.altKey || event.ctrlKey || event.metaKey || event.target.closest('#source, dialog[open]')) return;
+  const paging = { ArrowLeft: back, PageUp: back, ArrowRight: forward, PageDown: forward };
+  // In a list or in the code, these keys scroll.
+  if (event.key in paging && event.target.closest('#events, #messages, #source')) return;
+  const button = { ...paging, r: 'run', s: 'step', u: 'undo' }[event.key];
+  // With a modifier, the key belongs to the browser.
+  if (!button || event.altKey || event.ctrlKey || event.metaKey || event.shiftKey || event.target.closest('dialog[open]')) return;
   event.preventDefault();
   // Each of these buttons replaces the messages.
   if (isMessageFocused()) $('step').focus({ preventScroll: true });
@@ -327,16 +330,14 @@ function showCode(code) {
 function setLinks() {
   $('to-free-play').href = `#${scenes.find(scene => scene.kind === 'Free play').number}`;
   $('to-challenges').href = `#${scenes.find(scene => scene.kind === 'Challenge').number}`;
-  if (isInDemo) $('live').hidden = false;
-  else $('live').remove();
   if (REPOSITORY === null) $('api').remove();
   for (const link of document.querySelectorAll('a.path')) linkToFile(link, link.textContent);
 }
 
-/** Points a link to a file of the repository. In the demo, the link stays plain text. */
+/** Points a link to a file of the repository. Without those files, the link stays plain text. */
 function linkToFile(link, path) {
   write(link, path);
-  if (!isInDemo) link.href = `${REPOSITORY ?? '../'}${path}`;
+  if (repository) link.href = repository + path;
 }
 
 main();

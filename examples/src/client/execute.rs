@@ -186,12 +186,6 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
     interruptible(running).await.unwrap_or_else(|| failure::interrupted(command))
 }
 
-/// The same without `Scan`, a key's `History`, `Watch`, `Lock` and `backup -`, which need a console.
-pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
-    let result = try_execute(client, command, None).await;
-    failure::explained(client, command, result).await
-}
-
 async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Option<Duration>) -> CommandResult {
     let name = command.name();
     Ok(match command {

@@ -51,6 +51,12 @@ struct ChildServer {
     console_timeout: Duration,
 }
 
+/// The [state](ServerProcesses::state) of a server whose process is suspended.
+pub(crate) const PAUSED: &str = "paused";
+
+/// The [state](ServerProcesses::state) of a server without a process.
+pub(crate) const NOT_RUNNING: &str = "not running";
+
 /// First argument with which the demo runs itself as a server.
 pub const SERVE: &str = "--demo-server";
 
@@ -198,9 +204,9 @@ impl ServerProcesses {
     pub fn state(&mut self, id: NodeId) -> Option<&'static str> {
         let id = u16::try_from(id.0).unwrap_or(u16::MAX);
         match self.running(id) {
-            Ok(server) if server.is_paused => Some("paused"),
+            Ok(server) if server.is_paused => Some(PAUSED),
             Ok(_) => None,
-            Err(_) => Some("not running"),
+            Err(_) => Some(NOT_RUNNING),
         }
     }
 

@@ -11,13 +11,16 @@
 use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use axum::extract::State;
+use axum::body::Bytes;
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
+use raft_core::NodeId;
 use raft_kv::literal::Literal;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
@@ -27,17 +30,20 @@ use tokio::sync::watch;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
-use crate::client::command::ClientCommand;
-use crate::client::execute::{CommandOutput, Exit, MISSING, execute};
 use crate::common::options::{CLIENT_MAX, SharedArgs};
-use crate::demo::processes::ServerProcesses;
+use crate::demo::processes::{NOT_RUNNING, PAUSED, ServerProcesses};
 use crate::server::DELAY_MS_MAX;
 
 mod blocks;
+mod committed_terms;
+mod excerpt;
 mod observer;
 pub(crate) mod read_only;
+mod requests;
 
+use blocks::BlockReader;
 use observer::{Demo, Observer, Source};
+use requests::{ActionError, literal};
 
 /// The servers of the demo, which the prompt and the page change.
 #[derive(Clone)]
@@ -92,8 +98,8 @@ pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Res
     options.cluster = cluster;
     options.id = Some(CLIENT_MAX.into());
     options.deadline = POLL_DEADLINE;
-    let operator = shared.client(CLIENT_MAX, options.clone())?.operator();
-    let demo = Demo { addresses: shared.addresses()?.into_iter().collect(), processes: processes.clone(), operator };
+    let blocks = BlockReader::new(shared.client(CLIENT_MAX, options.clone())?.operator());
+    let demo = Demo { addresses: shared.addresses()?.into_iter().collect(), processes: processes.clone(), blocks };
     let mut observer = Observer::new(Source::Demo(demo.into()), options);
     let (sender, state) = watch::channel(String::new());
     let hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
@@ -110,20 +116,24 @@ pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Res
 }
 
 fn router(page: WebPage) -> Router {
-    files().route("/state", get(state)).route("/actions", post(act)).with_state(page)
+    let actions = post(act).layer(DefaultBodyLimit::max(ACTION_BYTES_MAX));
+    files().route("/state", get(state)).route("/actions", actions).with_state(page)
 }
 
 /// The routes of the static files.
 fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let file = |kind, text: &'static str| {
+    fn file<S: Clone + Send + Sync + 'static>(kind: &str, text: impl Into<Bytes>) -> MethodRouter<S> {
         let content_type = format!("text/{kind}; charset=utf-8");
         // Another site could show the page in an invisible frame, and so make its visitors click the buttons.
-        get(([(header::CONTENT_TYPE, content_type), (header::X_FRAME_OPTIONS, "DENY".into())], text))
-    };
+        get(([(header::CONTENT_TYPE, content_type), (header::X_FRAME_OPTIONS, "DENY".into())], text.into()))
+    }
+    let lesson = include_str!("../../../docs/lesson.html")
+        .replace("<!-- link to the live page -->", r#"<a id="live" href="./">The live cluster</a>"#);
     Router::new()
         .route("/", file("html", include_str!("web/live.html")))
+        .route("/controls.js", file("javascript", include_str!("web/controls.js")))
         .route("/live.js", file("javascript", include_str!("web/live.js")))
-        .route("/lesson.html", file("html", include_str!("../../../docs/lesson.html")))
+        .route("/lesson.html", file("html", lesson))
         .route("/lesson/board.js", file("javascript", include_str!("../../../docs/lesson/board.js")))
         .route("/lesson/draw.css", file("css", include_str!("../../../docs/lesson/draw.css")))
         .route("/lesson/draw.js", file("javascript", include_str!("../../../docs/lesson/draw.js")))
@@ -148,12 +158,21 @@ async fn next_state(mut state: watch::Receiver<String>) -> Response {
     (headers, state.borrow().clone()).into_response()
 }
 
-async fn act(State(page): State<WebPage>, headers: HeaderMap, Json(action): Json<PageAction>) -> Response {
+async fn act(
+    State(page): State<WebPage>,
+    headers: HeaderMap,
+    action: Result<Json<PageAction>, JsonRejection>,
+) -> Response {
     let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok()?.strip_prefix("http://"));
     if !page.has_valid_host(&headers) || !origin.is_some_and(|origin| page.hosts.iter().any(|host| host == origin)) {
         return StatusCode::FORBIDDEN.into_response();
     }
-    Json(page.run(action).await.unwrap_or_else(|error| json!({ "error": error }))).into_response()
+    let answer = match action {
+        Ok(Json(action)) => page.run(action).await,
+        Err(rejection) if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => Err(ActionError::too_large()),
+        Err(rejection) => return rejection.into_response(),
+    };
+    Json(answer.unwrap_or_else(|error| json!(error))).into_response()
 }
 
 impl WebPage {
@@ -163,29 +182,37 @@ impl WebPage {
         headers.get(header::HOST).is_some_and(|host| self.hosts.iter().any(|own| own.as_bytes() == host.as_bytes()))
     }
 
-    async fn run(&self, action: PageAction) -> Result<Value, String> {
+    /// An action whose goal is already reached succeeds, because the page may be a moment behind, as in a double click.
+    async fn run(&self, action: PageAction) -> Result<Value, ActionError> {
         match action {
-            PageAction::Stop { server } => self.processes.lock().kill(self.own_server(server)?)?,
-            PageAction::Start { server } => self.processes.lock().start_one(self.own_server(server)?)?,
-            PageAction::Resume { server } => self.processes.lock().set_paused(self.own_server(server)?, false)?,
+            PageAction::Stop { server } | PageAction::Start { server } | PageAction::Resume { server } => {
+                let id = self.own_server(server)?;
+                let mut processes = self.processes.lock();
+                match (action, processes.state(NodeId(id.into()))) {
+                    (PageAction::Stop { .. }, None | Some(PAUSED)) => processes.kill(id)?,
+                    (PageAction::Start { .. }, Some(NOT_RUNNING)) => processes.start_one(id)?,
+                    (PageAction::Resume { .. }, Some(PAUSED)) => processes.set_paused(id, false)?,
+                    _ => {}
+                }
+            }
             PageAction::Cut { ref links } | PageAction::Restore { ref links } => {
                 links.iter().flat_map(|(a, b)| [a, b]).try_for_each(|id| self.own_server(*id).map(drop))?;
                 let cuts = matches!(action, PageAction::Cut { .. });
                 let change = if cuts { ServerProcesses::cut } else { ServerProcesses::restore };
-                // Some of the links may already be in that state, which is no error here.
                 links.iter().for_each(|(a, b)| drop(change(&mut self.processes.lock(), *a, *b)));
             }
             PageAction::Delay { ms } if u64::from(ms) <= DELAY_MS_MAX => self.processes.lock().set_delay(ms)?,
-            PageAction::Delay { .. } => return Err(format!("the delay can be at most {DELAY_MS_MAX} ms")),
+            PageAction::Delay { .. } => return Err(format!("the delay can be at most {DELAY_MS_MAX} ms").into()),
             PageAction::Put { key, value } => {
-                let line = format!("put {} {}", literal("key", &key)?, literal("value", &value)?);
-                return self.execute(self.take_client()?, &line).await;
+                let key = literal("key", &key)?;
+                let value = literal("value", &value)?;
+                return self.with_client(async |client| requests::put(client, &key, &value).await).await;
             }
             PageAction::Get { key } => {
-                let line = format!("get {}", literal("key", &key)?);
-                return self.execute(self.take_client()?, &line).await;
+                let key = literal("key", &key)?;
+                return self.with_client(async |client| requests::get(client, &key).await).await;
             }
-            PageAction::CutAndWrite => return self.cut_and_write().await,
+            PageAction::CutAndWrite => return self.with_client(async |client| self.cut_and_write(client).await).await,
         }
         Ok(json!({}))
     }
@@ -198,51 +225,32 @@ impl WebPage {
 
     /// Cuts the links of the leader, and sends it a write that it cannot commit. The client retries that write until
     /// the next leader commits it, so the logs of the two leaders diverge.
-    async fn cut_and_write(&self) -> Result<Value, String> {
+    async fn cut_and_write(&self, client: &mut KvClient) -> Result<Value, ActionError> {
+        let [key, before, after] = ["cut", "before", "after"].map(|text| Literal::Str(text.into()));
         // A leader that is cut off steps down after an election timeout. This first write opens the session and
         // connects the client to the leader, so that the second one needs only a single message to arrive.
-        let mut client = self.take_client()?;
-        let output = request(&mut client, "put 'cut' 'before'").await?;
-        let (leader, _) = output.answered_by.ok_or("the leader is unknown: try again")?;
-        let leader = self.own_server(leader)?;
+        let leader = self.own_server(requests::write(client, &key, &before).await?.server)?;
         for other in (1..=self.shared.servers).filter(|id| *id != leader) {
             // The link may already be cut.
             drop(self.processes.lock().cut(leader, other));
         }
-        self.execute(client, "put 'cut' 'after'").await
+        requests::put(client, &key, &after).await
     }
 
-    /// Returns an idle client, or a new one.
-    fn take_client(&self) -> Result<KvClient, String> {
+    /// Makes requests with an idle client, or a new one.
+    async fn with_client(
+        &self,
+        requests: impl AsyncFnOnce(&mut KvClient) -> Result<Value, ActionError>,
+    ) -> Result<Value, ActionError> {
         let idle = lock(&self.idle_clients).pop();
         let new = || self.shared.client(CLIENT_MAX, ClientOptions::default()).map(KvClient::new);
         let mut client = idle.map_or_else(new, Ok)?;
         let deadline = request_deadline(self.processes.lock().delay_ms.into());
         client.cluster().set_timeouts(deadline, super::ATTEMPT_MAX);
-        Ok(client)
-    }
-
-    /// Executes a put or a get, and returns the answer for the page. The client becomes idle.
-    async fn execute(&self, mut client: KvClient, line: &str) -> Result<Value, String> {
-        let start = Instant::now();
-        let output = request(&mut client, line).await;
+        // The client's log lines about the wait would appear at the prompt.
+        let answer = requests(&mut client).with_subscriber(NoSubscriber::new()).await;
         lock(&self.idle_clients).push(client);
-        let output = output?;
-        let ms = start.elapsed().as_secs_f64() * 1000.0;
-        let is_put = line.starts_with("put");
-        let value = Some(output.text).filter(|text| !is_put && text != MISSING);
-        Ok(json!({ "block": output.answered_by.map(|(_, block)| block), "ms": ms, "value": value }))
-    }
-}
-
-/// Sends a command in the syntax of the prompt, and returns its output if it succeeds.
-async fn request(client: &mut KvClient, line: &str) -> Result<CommandOutput, String> {
-    let command = ClientCommand::parse(line).map_err(|error| error.to_string())?.ok_or("the command is empty")?;
-    // Its lines about the wait would appear at the prompt.
-    let output = execute(client, &command).with_subscriber(NoSubscriber::new()).await;
-    match output.note {
-        Some(error) if output.exit != Exit::Ok => Err(error),
-        _ => Ok(output),
+        answer
     }
 }
 
@@ -251,10 +259,8 @@ fn request_deadline(delay_ms: u64) -> Duration {
     REQUEST_DEADLINE + Duration::from_millis(delay_ms) * DELAYS_PER_REQUEST
 }
 
-/// Checks that a field of the form has exactly one literal.
-fn literal<'a>(field: &str, text: &'a str) -> Result<&'a str, String> {
-    Literal::parse(text).map(|_| text).map_err(|error| format!("the {field} is not a Python literal: {}", error.kind))
-}
+/// Enough for the store's largest key and value, even if each byte is an escape, which takes five characters in JSON.
+const ACTION_BYTES_MAX: usize = 8 << 20;
 
 /// Long enough for several elections without a message delay, and short enough to try a write without a majority.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);

@@ -86,6 +86,33 @@ fn the_page_shows_the_cluster_and_makes_servers_fail() {
 }
 
 #[test]
+fn an_action_of_the_page_can_be_repeated() {
+    let demo = Demo::start(3);
+    for action in ["stop", "stop", "resume", "start", "start", "resume"] {
+        assert_eq!(demo.click(json!({"do": action, "server": 1})), json!({}), "{action}");
+    }
+    demo.wait_for("server 1 to run", |state| state["servers"][0]["up"] == true);
+}
+
+#[test]
+fn the_page_names_the_limits_of_a_put_and_receives_only_excerpts_of_large_values() {
+    let demo = Demo::start(3);
+    let text = |length| format!("'{}'", "x".repeat(length));
+    let put = |key, value| demo.click(json!({"do": "put", "key": text(key), "value": text(value)}));
+    for (key, value, limit) in [(70_000, 1, "the limit is 64 KiB"), (1, 1_600_000, "the limit is 1.5 MiB")] {
+        let answer = put(key, value);
+        assert!(answer["error"].as_str().unwrap().ends_with(limit), "{answer}");
+    }
+
+    let block = put(1, 1_000_000)["block"].as_u64().unwrap();
+    let excerpt = format!("'{}[… 999702 characters omitted …]{}'", "x".repeat(239), "x".repeat(59));
+    assert_eq!(demo.click(json!({"do": "get", "key": "'x'"}))["value"], excerpt);
+    let has_block = |state: &Value| state["blocks"][0]["height"].as_u64() >= Some(block);
+    let state = wait_for("the block", || state(demo.port).filter(has_block)).to_string();
+    assert!(state.contains("characters omitted") && state.len() < 10_000, "{} bytes", state.len());
+}
+
+#[test]
 fn the_page_shows_the_servers_and_their_logs_at_the_longest_delay() {
     let demo = Demo::start(3);
     assert_eq!(demo.click(json!({"do": "delay", "ms": 500})), json!({}));
@@ -221,6 +248,20 @@ fn the_page_of_a_server_shows_all_servers_but_no_data_and_changes_nothing() {
 fn a_browser_uses_each_control_of_the_live_page_at_each_delay() {
     let demo = Demo::start(5);
     in_browser("controls", &url(demo.port));
+}
+
+#[test]
+#[ignore = "needs Chromium and Playwright: .ci/full browser"]
+fn a_browser_shows_exact_values_and_only_current_errors() {
+    let demo = Demo::start(5);
+    in_browser("form", &url(demo.port));
+}
+
+#[test]
+#[ignore = "needs Chromium and Playwright: .ci/full browser"]
+fn a_browser_tells_a_diverged_log_from_one_that_is_behind() {
+    let demo = Demo::start(5);
+    in_browser("oldConflict", &url(demo.port));
 }
 
 #[test]

@@ -6,12 +6,36 @@ use raft_net_tcp::internals::ServerView;
 use raft_net_tcp::{Client, ServerStatus};
 use serde_json::{Value, json};
 
+use super::excerpt::excerpt;
 use crate::client::execute::merged;
 use crate::common::block_text::{Content, RetryMarker};
 use crate::server::Server;
 
-/// The blocks of the server with this status, with their requests.
-pub(super) async fn with_contents(operator: &mut Client, status: &ServerStatus) -> Option<Vec<Value>> {
+/// Reads blocks with their requests. These may have megabytes, so it reads them again only after the log has changed.
+pub(super) struct BlockReader {
+    operator: Client,
+    /// The hashes are chained, so the log's first index and last hash identify the blocks.
+    log: Option<(LogIndex, Digest)>,
+    blocks: Vec<Value>,
+}
+
+impl BlockReader {
+    pub(super) const fn new(operator: Client) -> Self {
+        Self { operator, log: None, blocks: Vec::new() }
+    }
+
+    /// The blocks of the server with this status.
+    pub(super) async fn read(&mut self, status: &ServerStatus) -> Option<Vec<Value>> {
+        let log = Some((status.first_index, status.head?));
+        if log != self.log {
+            self.blocks = with_contents(&mut self.operator, status).await?;
+            self.log = log;
+        }
+        Some(self.blocks.clone())
+    }
+}
+
+async fn with_contents(operator: &mut Client, status: &ServerStatus) -> Option<Vec<Value>> {
     let mut blocks = Vec::new();
     let mut marker = RetryMarker::default();
     let mut next = first_shown(status.first_index, status.last_index);
@@ -56,10 +80,19 @@ fn header(index: LogIndex, term: Term, previous: Digest, hash: Digest) -> Value 
 
 fn contents(content: Content) -> Value {
     match content {
-        Content::Requests(requests) => json!({ "commands": requests }),
+        Content::Requests(requests) => {
+            let mut lines: Vec<String> = requests.iter().take(REQUESTS_MAX).map(|request| excerpt(request)).collect();
+            if requests.len() > lines.len() {
+                lines.push(format!("… and {} more", requests.len() - lines.len()));
+            }
+            json!({ "commands": lines })
+        }
         Content::Internal(purpose) => json!({ "note": purpose }),
     }
 }
 
 /// Number of blocks that the page shows.
 const BLOCKS: u64 = 16;
+
+/// Number of requests that the page shows per block. Under load a block has hundreds, which would hide the others.
+const REQUESTS_MAX: usize = 5;

@@ -9,22 +9,16 @@
 //    "members": [1, 2, 3, 4],            the voters and the learners; null if unknown
 //    "voters": [1, 2, 3],                null if unknown, or if a majority of one list is not the whole rule
 //    "cut": [[1, 2]],
+//    "committed": [...],                 as in `draw.js`
 //    "messages": [...],                  sent since the last state, at most one per kind and direction
 //    "overview": {                       the output of `status`; null in the demo, and until each server was polled
 //      "rows": [["server", ...], ...],   the names of the columns, and a row per server
 //      "lines": ["healthy: ..."]},       the remarks, the problems, and at last the verdict
 //    "blocks_of": 2, "blocks": [{        the end of the log of this server, newest first; null if unknown
 //      "height": 121, "term": 5, "hash": "6f73d377", "previous": "113129b6",
-//      "commands": ["put 'a' 1"] }]}     or "note", with the purpose of a block that has no request of a user
+//      "commands": ["put 'a' 1"] }]}     shortened if long; or "note", with the purpose of a block without a user's request
 //
-// POST actions takes an action. Each answer may be {"error": "what is wrong and what to do"} instead.
-//
-//   {"do": "stop", "server": 3}                   or "start", "resume"       {}
-//   {"do": "cut", "links": [[1, 2]]}              or "restore"               {}
-//   {"do": "delay", "ms": 200}                                               {}
-//   {"do": "put", "key": "'a'", "value": "1"}                                {"block": 122, "ms": 4.2}
-//   {"do": "get", "key": "'a'"}                                              {"value": "1"}, null if there is no such key
-//   {"do": "cut_and_write"}                       cuts off the leader        as for "put"
+// `controls.js` has the actions.
 'use strict';
 
 let state = null;
@@ -32,10 +26,7 @@ let map = null;
 
 const list = ids => ids.length < 2 ? ids.join() : `${ids.slice(0, -1).join(', ')} and ${ids.at(-1)}`;
 const idsOf = servers => servers.map(server => server.id);
-/** Keeps the end of the text, which may mark a retry. */
-const shortened = text => text.length > 300 ? `${text.slice(0, 240)}…${text.slice(-60)}` : text;
 const isRemoved = server => state.members !== null && !state.members.includes(server.id);
-const duration = ms => ms < 1000 ? `${Math.ceil(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 
 /** For each part of the page, the data that it shows. */
 const shown = new Map();
@@ -140,24 +131,19 @@ function withLeader(leader, up) {
   }
   if (removed.length > 0) sentences.push(`${subject(removed, 'is not a member', 'are not members')}.`);
   const headline = sentences.join(' ');
-  const diverged = cutOff.find(server => firstConflict(server, leader));
+  const diverged = divergedFrom(leader);
   if (diverged) {
-    const index = firstConflict(diverged, leader);
-    return [headline, `The logs have diverged: entry ${index} has term ${termAt(diverged, index)} on server `
-      + `${diverged.id}, which has not committed it, and term ${termAt(leader, index)} on the leader.`];
+    const { index, term, expected } = firstConflict(diverged, leader, state.committed);
+    return [headline, `The logs have diverged: entry ${index} has term ${term} on server `
+      + `${diverged.id}, which has not committed it, and term ${expected} on the leader.`];
   }
   if (cutOff.length > 0) return [headline, preVoteRule];
   return [headline, termAt(leader, leader.commit + 1) < leader.term ? earlierTermRule : commitRule];
 }
 
-/** The term of an entry, or undefined if the server has not reported it. */
-const termAt = ({ terms, last }, index) => terms[terms.length - 1 - (last - index)];
-
-/** The first index for which two servers have reported different terms, if there is one. */
-function firstConflict(a, b) {
-  const indexes = a.terms.map((_, at) => a.last - a.terms.length + 1 + at);
-  return indexes.find(index => termAt(b, index) !== undefined && termAt(a, index) !== termAt(b, index));
-}
+/** The first member whose log conflicts with the leader's, if there is one. */
+const divergedFrom = leader =>
+  state.servers.find(server => server !== leader && !isRemoved(server) && firstConflict(server, leader, state.committed));
 
 // ==== Servers and links =====================================================================================================
 
@@ -270,17 +256,10 @@ function drawBlocks() {
   write($('chain-title'), state.blocks ? `The newest blocks of server ${state.blocks_of}` : 'The blocks are unknown');
   $('blocks').replaceChildren();
   for (const { height, term, previous, hash, commands, note = '' } of state.blocks ?? []) {
-    const content = commands ? listed(commands) : note;
+    const content = commands?.join('\n') ?? note;
     const row = add($('blocks'), 'tr', { class: commands ? 'requests' : '' });
     for (const text of [height, term, previous, hash, content]) add(row, 'td', {}, text);
   }
-}
-
-/** One line per command. Under load a block has hundreds, which would hide the other blocks. */
-function listed(commands) {
-  const lines = commands.slice(0, 5).map(shortened);
-  if (commands.length > lines.length) lines.push(`… and ${commands.length - lines.length} more`);
-  return lines.join('\n');
 }
 
 // ==== Time ==================================================================================================================
@@ -338,36 +317,6 @@ function drawLanes() {
   });
 }
 
-// ==== Controls ======================================================================================================
-
-/** Whether the action "cut_and_write" is waiting for its answer. */
-let isCutting = false;
-
-async function cutAndWrite() {
-  isCutting = true;
-  drawControls();
-  await showAnswer({ do: 'cut_and_write' });
-  isCutting = false;
-}
-
-function drawControls() {
-  const up = state.servers.filter(server => server.up);
-  const leader = up.find(server => server.role === 'leader');
-  // The logs diverge only if the other voters can elect a new leader.
-  const hasSpareVoter = state.voters && up.filter(server => state.voters.includes(server.id)).length > quorum();
-  $('diverge').disabled = isCutting || !leader || !hasSpareVoter || state.cut.length > 0;
-  $('repair').disabled = state.cut.length === 0 && !state.servers.some(needsRepair);
-  write($('hint'), nextStep(leader, up));
-}
-
-function nextStep(leader, up) {
-  if (isCutting) return 'Watch the logs: one write before the cut, and one after it.';
-  const hasDiverged = leader && up.some(server => firstConflict(server, leader));
-  if (hasDiverged && state.cut.length > 0) return 'Press Repair: the leader replaces the entries that differ.';
-  if ($('diverge').disabled && !$('repair').disabled) return 'To cut off the leader and write, repair the cluster first.';
-  return 'Click a server to crash or restart it, a link to cut or repair it.';
-}
-
 // ==== The page ==============================================================================================================
 
 function show(next) {
@@ -388,6 +337,7 @@ function show(next) {
   $('last-seen').hidden = state.servers.every(server => server.up);
   $('in-snapshot').hidden = !state.servers.some(server => server.first > 1);
   drawControls();
+  dropOutdatedErrors(!before);
   drawOverview();
   onChange('delay', state.delay_ms, () => { $('delay').value = state.delay_ms; });
   onChange('map', [idsOf(state.servers), state.read_only], buildMap);
@@ -395,7 +345,7 @@ function show(next) {
   onChange('blocks', [state.blocks_of, state.blocks], drawBlocks);
   map.draw(state.servers, state.cut);
   if (!document.hidden) state.messages.filter(message => messageKinds[message.kind]).forEach(animate);
-  drawLogs(state.servers, $('logs').clientWidth < 500 ? 12 : 16);
+  drawLogs(state.servers, $('logs').clientWidth < 500 ? 12 : 16, state.committed);
   drawLinks();
   recordChanges(before);
   drawLanes();
@@ -409,41 +359,6 @@ async function poll() {
   show(next);
 }
 
-function send(action) {
-  const request = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(action) };
-  const read = response => response.ok ? response.json() : { error: `The demo has refused the request: ${response.statusText}. Nothing was done.` };
-  return fetch('actions', request).then(read).catch(() => ({ error: 'The demo did not answer, so the outcome is unknown.' }));
-}
-
-/** Sends an action whose success shows in the state. */
-async function act(action) {
-  write($('failure'), (await send(action)).error ?? '');
-}
-
-/** The newest action that reads or writes a key. */
-let lastRequest = null;
-
-function putOrGet(event) {
-  event.preventDefault();
-  const { key, value } = event.target.elements;
-  const isPut = event.submitter?.value !== 'get';
-  showAnswer(isPut ? { do: 'put', key: key.value, value: value.value } : { do: 'get', key: key.value });
-}
-
-/** Sends an action that reads or writes a key, and shows its answer below the form. */
-async function showAnswer(request) {
-  lastRequest = request;
-  write($('answer'), 'Waiting for the cluster…');
-  const answer = await send(request);
-  // A late answer would be mistaken for that of the newer request.
-  if (request !== lastRequest) return;
-  const committed = request.do === 'put' ? 'Committed' : 'The write after the cut was committed';
-  const result = request.do !== 'get'
-    ? `${committed} in block ${answer.block} after ${duration(answer.ms)}.`
-    : answer.value ?? 'There is no such key.';
-  write($('answer'), shortened(answer.error ?? result));
-}
-
 for (const [kind, { name }] of Object.entries(messageKinds)) {
   const key = add($('kinds'), 'span');
   addSymbol(key, kind);
@@ -454,11 +369,5 @@ for (const look of ['leader', 'candidate', 'pre-candidate', 'follower', 'trouble
   add(add(key, 'svg', { class: 'symbol', 'aria-hidden': true }), 'line', { x2: 16, y1: 8, y2: 8, class: `lane ${look}` });
   key.append(look === 'trouble' ? 'failed or unknown' : look);
 }
-$('client').onsubmit = putOrGet;
-$('diverge').onclick = cutAndWrite;
-$('delay').onchange = () => act({ do: 'delay', ms: Number($('delay').value) });
-$('repair').onclick = () => {
-  act({ do: 'restore', links: state.cut });
-  for (const server of state.servers.filter(needsRepair)) act(remedy(server));
-};
+connectControls();
 poll();

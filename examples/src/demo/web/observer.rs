@@ -16,7 +16,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
-use super::{SharedProcesses, blocks};
+use super::SharedProcesses;
+use super::blocks::{self, BlockReader};
+use super::committed_terms::CommittedTerms;
 use crate::client::execute::{Overview, certificate_advice, unreachable};
 use crate::server::Server;
 
@@ -31,6 +33,7 @@ pub(super) struct Observer {
     servers: BTreeMap<NodeId, ObservedServer>,
     /// Sent since the last state.
     messages: Vec<Value>,
+    committed: CommittedTerms,
 }
 
 type FinishedPoll = (NodeId, Client, Result<ServerStatus, ClientError>);
@@ -45,8 +48,7 @@ pub(super) struct Demo {
     /// The servers that the demo has started.
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) processes: SharedProcesses,
-    /// Reads the blocks.
-    pub(super) operator: Client,
+    pub(super) blocks: BlockReader,
 }
 
 struct ObservedServer {
@@ -69,6 +71,7 @@ impl Observer {
             polls: FuturesUnordered::new(),
             servers: BTreeMap::new(),
             messages: Vec::new(),
+            committed: CommittedTerms::default(),
         }
     }
 
@@ -82,6 +85,7 @@ impl Observer {
         self.finish_polls(next + INTERVAL / 2).await;
         self.expire_statuses();
         self.check_processes();
+        self.record_committed_terms();
         let blocks = self.blocks().await;
         let (via, delay_ms) = match &self.source {
             Source::Demo(demo) => (None, Some(demo.processes.lock().delay_ms)),
@@ -97,6 +101,7 @@ impl Observer {
             "members": self.reference().map(|status| status.members.iter().map(|it| it.id.0).collect::<Value>()),
             "voters": self.reference().and_then(voters),
             "cut": self.cut_links(),
+            "committed": self.committed.describe(),
             "blocks": blocks,
             "blocks_of": self.reference().map(|status| status.id.0),
             "messages": messages,
@@ -217,6 +222,16 @@ impl Observer {
         }
     }
 
+    fn record_committed_terms(&mut self) {
+        let Some(lineage) = self.reference().map(|status| status.lineage) else { return };
+        // A server with another lineage has committed other entries.
+        let statuses = self.servers.values().flat_map(|server| &server.status).filter(|it| it.lineage == lineage);
+        for status in statuses.clone() {
+            self.committed.record(&status.last_terms, status.last_index, status.commit_index);
+        }
+        self.committed.forget_before(statuses.map(|status| status.commit_index).min().unwrap_or_default());
+    }
+
     /// The links that are cut on purpose, each with the lower id first.
     fn cut_links(&self) -> BTreeSet<(u32, u32)> {
         // The demo also has the links between two stopped servers.
@@ -235,7 +250,7 @@ impl Observer {
     async fn blocks(&mut self) -> Option<Vec<Value>> {
         let status = self.reference()?.clone();
         match &mut self.source {
-            Source::Demo(demo) => blocks::with_contents(&mut demo.operator, &status).await,
+            Source::Demo(demo) => demo.blocks.read(&status).await,
             Source::Server(server) => blocks::without_contents(server).await,
         }
     }

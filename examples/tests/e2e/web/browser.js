@@ -51,6 +51,8 @@ async function controls() {
 async function checkFirstView() {
   const WORDS_MAX = 180;
   await healthyLeader();
+  // The README begins with this button.
+  await page.waitForSelector('#diverge:enabled');
   const words = (await page.innerText('body')).match(/\b[a-z][a-z-]*\b/gi);
   assert(words.length <= WORDS_MAX, `${words.length} words`);
   await checkLayout(page, 'live-start');
@@ -155,6 +157,125 @@ async function divergeAndHeal(delay) {
   await seeCount(lostBlock, 0);
 }
 
+// ==== The form and its errors ===============================================================================================
+
+async function form() {
+  await healthyLeader();
+  await exactValues();
+  await enterInFields();
+  await inputErrors();
+  await actionErrors();
+  await errorsWithoutMajority();
+}
+
+/** Fills in the form, and does something that sends it. Returns the answer as the reader sees it. */
+async function answerTo(key, value, submit = () => click('Put')) {
+  await page.getByLabel('Key').fill(key);
+  await page.getByLabel('Value').fill(value);
+  await submit();
+  await page.locator('#answer', { hasNotText: 'Waiting' }).waitFor({ state: 'attached' });
+  return page.innerText('#answer');
+}
+
+async function exactValues() {
+  const flag = '🇩🇪';
+  const excerpt = `'${flag.repeat(119)}[… 704 characters omitted …]${flag.repeat(29)}'`;
+  for (const [key, value, shown] of [["'a  b'", "' a    b '", "' a    b '"], ['1, 2', `'${flag.repeat(500)}'`, excerpt]]) {
+    assert.match(await answerTo(key, value), /^Committed/);
+    assert.equal(await answerTo(key, '', () => click('Get')), shown);
+  }
+  await see('#blocks', 'characters omitted');
+  const blocks = await page.innerText('#blocks');
+  assert(blocks.includes("put 'a  b' ' a    b '"), blocks);
+  assert.match(blocks, /put \(1, 2\) '(🇩🇪)+\[… \d+ characters omitted …\](🇩🇪)+'/u);
+  await checkLayout(page, 'live-long-value');
+}
+
+async function enterInFields() {
+  const enterIn = label => () => page.getByLabel(label).press('Enter');
+  assert.match(await answerTo("'enter'", '1', enterIn('Value')), /^Committed/);
+  assert.equal(await answerTo("'enter'", '2', enterIn('Key')), '1');
+  assert.equal(await answerTo("'enter'", '2', () => click('Get')), '1');
+}
+
+async function inputErrors() {
+  assert.match(await answerTo('a', '1'), /^the key is not a Python literal/);
+  await page.getByLabel('Key').fill("'a'");
+  assert.equal(await page.innerText('#answer'), '');
+  // The demo does not read a request of this size. A field would take long to draw it.
+  await page.evaluate(() => showAnswer({ do: 'put', key: '1', value: '1'.repeat(9 << 20) }));
+  assert.match(await page.innerText('#answer'), /the limit is 64 KiB for a key, and 1.5 MiB for a value/);
+}
+
+async function actionErrors() {
+  const repairTwice = () => page.evaluate(() => { $('repair').click(); $('repair').click(); });
+  await choose(server(1), 'Crash it');
+  await see(server(1), 'crashed');
+  await repairTwice();
+  await healthyLeader();
+  assert.equal(await page.textContent('#failure'), '');
+
+  // The cause ends with the next action, or when the page has the connection again.
+  for (const recover of [() => click('Get'), interruptPolls]) {
+    await page.route('**/actions', route => route.abort(), { times: 1 });
+    await choose(server(1), 'Crash it');
+    await see('#failure', 'did not answer');
+    await recover();
+    await page.waitForSelector('#failure:empty', { state: 'attached' });
+  }
+}
+
+async function interruptPolls() {
+  await page.route('**/state', route => route.abort(), { times: 1 });
+  await page.waitForSelector('.offline');
+}
+
+async function errorsWithoutMajority() {
+  await healthyLeader();
+  for (const id of [1, 2, 3]) await choose(server(id), 'Crash it');
+  assert.match(await answerTo("'a'", '1'), /^No leader answered in time.*press Repair/);
+  await checkLayout(page, 'live-no-majority');
+  await click('Repair');
+  await see('#answer', 'The cluster has a leader again');
+}
+
+// ==== Logs that leave the columns ===========================================================================================
+
+/** The page tells a diverged log from one that is merely behind, however far the leader is ahead. */
+async function oldConflict() {
+  await changeDelay(200);
+  const oldLeader = await healthyLeader();
+  const behind = oldLeader % 5 + 1;
+  await choose(server(behind), 'Crash it');
+  await see(server(behind), 'crashed');
+  await click('Cut off the leader and write');
+  await see('#answer', 'after the cut was committed');
+  await see('#reason', 'The logs have diverged');
+  const reason = await page.textContent('#reason');
+  const [index, term, , expected] = reason.match(/\d+/g);
+  for (let puts = 0; puts < 20; puts++) assert.match(await answerTo("'a'", `${puts}`), /^Committed/);
+  const crash = () => choose(server(oldLeader), 'Crash it').then(() => see(server(oldLeader), 'crashed'));
+  for (const change of [() => page.reload(), crash]) {
+    await change();
+    await see('#logs .diverged', `diverged: entry ${index} has term ${term}, not ${expected}`);
+    await see('#reason', `entry ${index} has term ${term} on server ${oldLeader}`);
+    await see('#hint', 'Press Repair');
+    assert.equal(await page.locator('#logs .diverged').count(), 1);
+    await see('#logs .remark:not(.diverged)', 'ends at index');
+  }
+  await checkLayout(page, 'live-old-conflict');
+
+  // A page that has missed the entries at that index cannot tell.
+  await page.route('**/state', async route => route.fulfill({ json: { ...await (await route.fetch()).json(), committed: [] } }));
+  await see('#logs .diverged', 'may have diverged');
+  await page.unrouteAll({ behavior: 'wait' });
+  await click('Repair');
+  await healthyLeader();
+  assert.equal(await page.locator('#logs .diverged').count(), 0);
+}
+
+// ==== The page of a server ==================================================================================================
+
 async function readOnly() {
   await see('#where', 'read-only view from server 1');
   await see('#verdict', 'healthy: 1 more server may fail');
@@ -169,5 +290,5 @@ async function readOnly() {
 const [test, url] = process.argv.slice(2);
 inChromium(url, {}, opened => {
   page = opened;
-  return { controls, readOnly }[test]();
+  return { controls, form, oldConflict, readOnly }[test]();
 });

@@ -257,6 +257,43 @@ async function remoteControl() {
   }
 }
 
+/** In a list, the keys scroll and make no move. */
+async function scrolling() {
+  const address = `#12.1/${'w1.s.'.repeat(8)}w1.w1.w1`;
+  for (const [list, focused] of [['events', '#events'], ['messages', '#messages button']]) {
+    await open(address);
+    await page.focus(focused);
+    await page.keyboard.press('PageDown');
+    assert.equal(await hash(), address);
+    await page.waitForFunction(list => $(list).scrollTop > 0, list);
+    for (const key of ['PageUp', 'ArrowLeft', 'ArrowRight', 'ArrowDown', 'ArrowUp', 'End', 'Home']) {
+      await page.keyboard.press(key);
+      assert.equal(await hash(), address, `${key} in ${list}`);
+    }
+    await page.keyboard.press('s');
+    assert.equal(await hash(), `${address}.s`);
+  }
+}
+
+/** A write succeeds although its server has crashed in between. */
+async function lateSuccess() {
+  await open('#15.1');
+  await see('.client', 'x=1: no result');
+  await press('Step', 4);
+  await see('#logs', 'executed: x=1');
+  assert.match(await page.textContent('.client'), /x=1: success/);
+  await checkLayout(page, 'late-success');
+}
+
+/** A diverged log differs from one that is behind, even if both end before the first column. */
+async function hiddenConflict() {
+  await open(`#12.1/c5.x1-2.x1-3.x1-4.w1.e2.t6.${'w2.s.'.repeat(20)}s`);
+  const remarks = await page.locator('#logs .diverged').allTextContents();
+  assert.deepEqual(remarks.map(text => text.split('; ', 2)), [['diverged: entry 2 has term 1, not 2', 'ends at index 2']]);
+  await see('#logs .remark:not(.diverged)', 'ends at index 1');
+  await checkLayout(page, 'hidden-conflict');
+}
+
 /** Follows the advice for a follower that has drawn the shortest timer. */
 async function shortestTimer() {
   await open('#11.1/c1.e3.t6.r1.t10.c3.e1');
@@ -383,7 +420,7 @@ async function violations() {
 /** The addresses of all links, except for those to the paper and within the page. */
 const links = () => page.$$eval('a[href]:not([href^="#"], [href$="/raft.pdf"])', links => links.map(link => link.href));
 
-/** Checks the links of the playground as the demo serves it, and as it is published. */
+/** Checks the links of the playground as a web server for the folder `docs` serves it, and as it is published. */
 async function servedLinks() {
   const SITE = 'https://site.example/';
   const REPOSITORY = 'https://code.example/blob/main/';
@@ -394,7 +431,7 @@ async function servedLinks() {
     await open('', `${SITE}lesson.html`);
     return links();
   };
-  assert.deepEqual(await linksOf(html), [SITE]);
+  assert.deepEqual(await linksOf(html), []);
   const published = await linksOf(html.replace(/^const REPOSITORY = null;$/m, `const REPOSITORY = '${REPOSITORY}';`));
   assert(published.includes(`${REPOSITORY}raft-core/src/node/paper.rs`));
   assert.deepEqual(published.filter(link => !link.startsWith(REPOSITORY)), [`${SITE}api/raft_net_tcp/index.html`]);
@@ -402,7 +439,7 @@ async function servedLinks() {
 
 const tests = {
   committedModule, eachStep, progress, gets, readmePicture, randomMoves, keyboardAndTime, sharing, hostileAddresses, challenges,
-  remoteControl, shortestTimer, violations, servedLinks,
+  remoteControl, scrolling, lateSuccess, hiddenConflict, shortestTimer, violations, servedLinks,
 };
 inChromium(LESSON, { offline: true, hasTouch: true }, async opened => {
   page = opened;
