@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/` | the page of the demo, read-only; `/state` has its data |
 //! | `/livez`, `/readyz`, `/stoppable`, `/metrics` | see [`Monitor`] |
-//! | `/health` | see [`StoreMonitor`] |
+//! | `/health`, and the paths below `/livez` and `/readyz` | see [`StoreMonitor`] |
 //! | `/status` | the same JSON as `client status` |
 
 use std::net::SocketAddr;
@@ -59,7 +59,7 @@ pub(crate) fn start(
     let router = Router::new()
         .route("/status", get(async |server| status(server).await.map(|status| Json(status_json(&status)))))
         .route(
-            "/{probe}",
+            "/{*probe}",
             get(async move |uri: Uri| monitor.respond(uri.path(), uri.query().unwrap_or_default()).await),
         )
         .with_state(server)

@@ -5,14 +5,15 @@
 //!
 //! | layer | files | contents |
 //! |---|---|---|
-//! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs`, `reconnect.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
+//! | connections | `connection.rs`, `http2.rs`, `authority.rs`, `reconnect.rs` | admission, the memory budget and HTTP/2 |
+//! | protocols | `grpc.rs`, `gateway.rs` | gRPC, and JSON over either version of HTTP |
 //! | calls | `call.rs`, `call_log.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
 //! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `auth.rs`, `cluster.rs`, `maintenance.rs` | translation to operations and queries |
 //!
 //! A put or a get takes this path:
 //!
 //! 1. `connection.rs` admits the connection, and selects the protocol.
-//! 2. `grpc.rs` or `gateway.rs` starts a task for the call, which runs `Handler::handle`.
+//! 2. The call gets a task, in which `grpc.rs` or `gateway.rs` runs `Handler::handle`.
 //! 3. `routes.rs` finds the function for the method, and `Handler::unary` decodes the request.
 //! 4. `kv.rs` writes to the store or reads from it, and `Handler::unary` encodes the response.
 //!
@@ -46,6 +47,7 @@ mod connection;
 mod error;
 mod gateway;
 pub(crate) mod grpc;
+mod http2;
 pub(crate) mod json;
 mod kv;
 mod large_results;
@@ -118,9 +120,9 @@ pub(crate) fn serve_etcd(
         unauthenticated_bytes: AtomicUsize::new(0),
         renewals: RenewalSchedule::default(),
     });
-    // TLS selects the first of these protocols that the client offers. A client that offers both, such as curl, wants
-    // the gateway.
-    tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move |socket| connection::admit(server.clone(), socket))?;
+    // TLS selects the first of these protocols that the client offers. A proxy offers both, and only HTTP/2 can
+    // carry gRPC as well as the gateway.
+    tcp.listen(&store.inbox, address, &["h2", "http/1.1"], move |socket| connection::admit(server.clone(), socket))?;
     info!("listens on {address} for etcd clients");
     Ok(())
 }

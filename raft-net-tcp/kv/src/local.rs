@@ -28,6 +28,7 @@ use unauthenticated::UnauthenticatedFilter;
 mod dispatch;
 pub(crate) mod download_log;
 pub(crate) mod history_limit;
+pub(crate) mod local_reads;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 mod port_callers;

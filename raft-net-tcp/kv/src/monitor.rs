@@ -9,24 +9,27 @@ use std::time::Duration;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use raft_core::error::Refusal;
-use raft_core::status::{Readiness, Status};
+use raft_core::status::{MemberRole, Readiness, Status};
 use raft_net_tcp::{Error, Inbox, Monitor, Rejection, Tcp};
 use tokio::time::timeout;
 
 use crate::local::StoreMachine;
+use crate::local::local_reads::LocalReads;
 
 #[cfg(feature = "etcd")]
 pub(crate) mod calls;
 mod metrics;
 
 /// Answers the paths of a [`Monitor`], and `/health`. That is `/readyz` in JSON, but an alarm also gives 503, unless
-/// `exclude` names it. With `serializable=true`, it needs no leader.
+/// `exclude` names it. With `serializable=true`, it needs no leader. etcd's individual checks, such as
+/// `/readyz/serializable_read`, work too.
 ///
 /// The etcd port has one; create another for an HTTP server of your own.
 #[derive(Clone)]
 pub struct StoreMonitor {
     monitor: Monitor,
     inbox: Inbox,
+    local_reads: LocalReads,
     tcp: Tcp,
     recorded: Option<RecordedMetrics>,
 }
@@ -49,7 +52,7 @@ impl StoreMonitor {
     #[must_use]
     pub fn new(inbox: Inbox, tcp: Tcp, recorded: Option<RecordedMetrics>) -> Self {
         metrics::describe_recorded_metrics();
-        Self { monitor: inbox.clone().into(), inbox, tcp, recorded }
+        Self { monitor: inbox.clone().into(), local_reads: LocalReads::start(&inbox), inbox, tcp, recorded }
     }
 
     /// Answers a GET request. `query` is the part of the URL after `?`. No response has keys or values of the store.
@@ -57,13 +60,52 @@ impl StoreMonitor {
         match path {
             "/health" => health_response(self.check_health(query).await),
             "/metrics" => self.metrics().await,
+            "/livez/serializable_read" => self.monitor.respond("/livez").await,
+            "/readyz/linearizable_read" => self.monitor.respond("/readyz").await,
+            "/readyz/serializable_read" => self.live_unless(self.local_read_failure()).await,
+            "/readyz/data_corruption" => self.live_unless(self.corruption()).await,
+            "/readyz/non_learner" => self.live_unless(self.lack_of_vote()).await,
+            // A server whose state is disputed refuses local reads, so this includes the check for corruption.
+            "/readyz" if has_parameter(query, "exclude", "linearizable_read") => {
+                self.live_unless(self.local_read_failure()).await
+            }
             _ => self.monitor.respond(path).await,
+        }
+    }
+
+    /// Answers with 503 if a check has failed, and otherwise like `/livez`: a blocked server's status may be out of date.
+    async fn live_unless(&self, failure: Option<String>) -> Response<String> {
+        match failure {
+            Some(reason) => unavailable(Response::new(reason + "\n")),
+            None => self.monitor.respond("/livez").await,
+        }
+    }
+
+    fn local_read_failure(&self) -> Option<String> {
+        match self.local_reads.are_allowed() {
+            Ok(true) => None,
+            Ok(false) => Some(Readiness::CatchingUp.to_string()),
+            Err(error) => Some(error.redacted_message()),
+        }
+    }
+
+    fn corruption(&self) -> Option<String> {
+        let alarm = self.inbox.status().borrow().iter().flat_map(Alarm::all_of).find(|alarm| *alarm == Alarm::Corrupt);
+        alarm.map(|alarm| format!("alarm activated: {}", alarm.name()))
+    }
+
+    fn lack_of_vote(&self) -> Option<String> {
+        let is_voter = |status: &Status| status.members.iter().any(|it| it.id == status.id && !is_learner(it.role));
+        if self.inbox.status().borrow().as_ref().is_some_and(is_voter) {
+            None
+        } else {
+            Some("this server is not a voter".into())
         }
     }
 
     /// Checks for alarms, and then for readiness. The errors for an alarm and for a missing leader are those of etcd.
     async fn check_health(&self, query: &str) -> Result<(), String> {
-        let has = |name, value| query.split('&').any(|pair| pair.split_once('=') == Some((name, value)));
+        let has = |name, value| has_parameter(query, name, value);
         let is_excluded = |alarm: &Alarm| has("exclude", alarm.name());
         if let Some(alarm) = self.inbox.status().borrow().iter().flat_map(Alarm::all_of).find(|it| !is_excluded(it)) {
             return Err(format!("ALARM {}", alarm.name()));
@@ -137,6 +179,15 @@ impl Alarm {
 /// Whether a write was refused because a disk or the quota is full.
 pub(crate) const fn lacks_space(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::DiskFull | Refusal::QuotaExceeded { .. })
+}
+
+/// Maps our roles to the two of etcd. A member that is leaving still votes.
+pub(crate) const fn is_learner(role: MemberRole) -> bool {
+    !matches!(role, MemberRole::Voter | MemberRole::Leaving)
+}
+
+fn has_parameter(query: &str, name: &str, value: &str) -> bool {
+    query.split('&').any(|pair| pair.split_once('=') == Some((name, value)))
 }
 
 /// Formats the result of `/health` as etcd's JSON.

@@ -53,6 +53,8 @@ fn the_gateway_speaks_the_json_of_etcd() {
         (404, json!({"error": text, "code": 5, "message": text}))
     );
     assert_eq!(post("kv/put", json!({"key": "?"})).1["message"], "key: expected a string in base64");
+    assert_eq!(post("kv/put", json!({"key": "aw==\n", "value": "Zm9v\r\nYg==\r\n"})).0, 200);
+    assert_eq!(post("kv/range", json!({"key": "aw=="})).1["kvs"][0]["value"], "Zm9vYg==");
     assert_eq!(post("kv/unknown", json!({})).0, 404);
 }
 

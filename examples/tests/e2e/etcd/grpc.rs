@@ -16,6 +16,9 @@ pub(super) const PING: u8 = 6;
 pub(super) const GOAWAY: u8 = 7;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 
+/// The header that marks a gRPC call, in HPACK.
+const CONTENT_TYPE: &[u8] = b"\x0f\x10\x10application/grpc";
+
 impl Frames {
     /// Also returns the settings of the server.
     pub(super) fn connect(port: u16) -> (Self, Vec<u8>) {
@@ -50,9 +53,9 @@ pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// In HPACK: POST, http, and the path.
+/// In HPACK: POST, http, the path, and the content type.
 pub(super) fn call(stream: u32, method: &str) -> Vec<u8> {
-    frame(HEADERS, 4, stream, &[&[0x83, 0x86, 4, method.len() as u8], method.as_bytes()].concat())
+    frame(HEADERS, 4, stream, &[&[0x83, 0x86, 4, method.len() as u8], method.as_bytes(), CONTENT_TYPE].concat())
 }
 
 #[test]
@@ -75,8 +78,9 @@ fn n16_each_call_may_have_any_authority() {
     let cluster = EtcdCluster::start(1, &[]);
     let (mut frames, _) = Frames::connect(cluster.port(1));
     for (stream, authority) in [(1, "localhost"), (3, "a:2379,b:2379"), (5, "#initially=[http://a:2379]")] {
-        // In HPACK: the authority, POST, http, and the path `/`.
-        let headers = [&[0x41, authority.len() as u8], authority.as_bytes(), &[0x83, 0x86, 0x84]].concat();
+        // In HPACK: the authority, POST, http, the path `/`, and the content type.
+        let headers =
+            [&[0x41, authority.len() as u8], authority.as_bytes(), &[0x83, 0x86, 0x84], CONTENT_TYPE].concat();
         frames.send([frame(HEADERS, 4, stream, &headers)]);
         // A call that is reset gets no headers.
         frames.next(HEADERS);

@@ -18,6 +18,15 @@ pub(super) fn metric(port: u16, name: &str) -> Option<f64> {
     get(port, "/metrics").lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
+/// The checks that pass without a leader.
+const LOCAL_CHECKS: [&str; 5] = [
+    "/livez/serializable_read",
+    "/readyz/serializable_read",
+    "/readyz/data_corruption",
+    "/readyz/non_learner",
+    "/readyz?exclude=linearizable_read",
+];
+
 pub(super) const HEALTHY: &str = r#"200 {"health":"true","reason":""}"#;
 
 #[tokio::test]
@@ -36,6 +45,9 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
     responds("/health", HEALTHY);
     responds("/readyz?verbose", "200 ok\n");
     responds("/unknown", "404");
+    responds("/readyz/unknown", "404");
+    responds("/readyz/linearizable_read", "200 ok\n");
+    LOCAL_CHECKS.iter().for_each(|path| responds(path, "200 ok\n"));
 
     let etcd = cluster.connect(1).await;
     etcd.put("k", &"v".repeat(10_000)).await;
@@ -63,6 +75,8 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
     responds("/health?exclude=NOSPACE&serializable=true", HEALTHY);
     responds("/readyz", "503");
     responds("/livez", "200 ok\n");
+    responds("/readyz/linearizable_read", "503");
+    LOCAL_CHECKS.iter().for_each(|path| responds(path, "200 ok\n"));
     is("etcd_server_has_leader", |has| has == 0.0);
     let mut impatient = etcd.0.clone();
     impatient.metadata.insert("grpc-timeout", "50m".parse().unwrap());
@@ -82,6 +96,12 @@ async fn the_probes_and_the_metrics_of_etcd_follow_the_cluster_on_both_ports() {
     })
     .await;
     assert!(!get(ports[0], "/metrics").contains("Invented"));
+
+    // A restarted server refuses local reads until it has caught up.
+    cluster.servers.start_server(1);
+    responds("/livez/serializable_read", "200 ok\n");
+    responds("/readyz/serializable_read", "503");
+    responds("/readyz?exclude=linearizable_read", "503");
 }
 
 #[test]

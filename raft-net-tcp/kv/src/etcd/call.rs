@@ -150,6 +150,10 @@ impl Output {
         match (self, result) {
             (Self::Grpc(output), result) => output.finish(result),
             (Self::Json(output), Err(error)) => output.fail(&error).await,
+            // A stream that ends without any response would look like a request that has succeeded.
+            (Self::Json(output), Ok(())) if output.sent_bytes == 0 => {
+                output.fail(&Status::invalid_argument("the call has no request that gets a response")).await;
+            }
             // The gateway has no final status. Dropping the output ends the body.
             (Self::Json(_), Ok(())) => {}
         }

@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_core::error::Refusal;
-use raft_core::status::{MemberRole, MemberStatus, Readiness};
+use raft_core::status::{MemberStatus, Readiness};
 use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection, StatusWatch};
 use raft_typed::codec;
 use tokio::sync::watch;
@@ -22,8 +21,9 @@ use tonic::Status;
 use super::kv::signed;
 use super::messages::{Member, MemberListResponse, ResponseHeader, StatusResponse};
 use super::{Handler, error};
+use crate::local::local_reads::LocalReads;
 use crate::local::{Consistency, LocalError, lock};
-use crate::monitor::Alarm;
+use crate::monitor::{Alarm, is_learner};
 use crate::native::request::StoreRequest;
 
 mod changes;
@@ -35,8 +35,7 @@ pub(super) struct ClusterView {
     status: StatusWatch,
     /// Whether this server has had no leader for longer than an election usually takes.
     is_leaderless: watch::Receiver<bool>,
-    /// Whether this server has caught up with a leader since it started, or since it began to rebuild its state.
-    was_ready: watch::Receiver<bool>,
+    local_reads: LocalReads,
     /// The options for requests to the other members.
     peers: ClientOptions,
     /// The lock lets only one call ask the members.
@@ -109,11 +108,9 @@ impl ClusterView {
         let (sender, is_leaderless) = watch::channel(false);
         let leader = follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender);
         inbox.spawn(|| leader);
-        let (sender, was_ready) = watch::channel(false);
-        let readiness = follow_readiness(inbox.status(), sender);
-        inbox.spawn(|| readiness);
+        let local_reads = LocalReads::start(inbox);
         let urls = MemberUrls { by_member: Arc::new(Mutex::new([(id, urls)].into())), asked: None }.into();
-        Self { id, inbox: inbox.clone(), status: inbox.status(), is_leaderless, was_ready, peers, urls }
+        Self { id, inbox: inbox.clone(), status: inbox.status(), is_leaderless, local_reads, peers, urls }
     }
 
     /// Returns the header of a response. The id of the cluster is that of its lineage, which a restore or a forced
@@ -126,22 +123,11 @@ impl ClusterView {
     /// Succeeds if this server may answer from its own state, without asking the leader. Waits a few seconds for that
     /// after a start.
     pub(super) async fn caught_up(&self) -> Result<(), Status> {
-        match self.inbox.check_available() {
-            // As in etcd, local reads continue without a leader. A server that is unavailable for another reason
-            // refuses them.
-            Err(Error::NotApplied(Rejection::Refused(Refusal::Unavailable(Readiness::NoLeader)))) => {}
-            checked => checked.map_err(LocalError::Server)?,
-        }
-        if *self.was_ready.borrow() {
+        if self.local_reads.are_allowed().map_err(LocalError::Server)? {
             return Ok(());
         }
-
-        // The state of a restarted server may be far behind. Like etcd, it answers no local read until it has caught up
-        // once.
-        let wait =
-            async { matches!(timeout(CATCH_UP_WAIT, self.was_ready.clone().wait_for(|it| *it)).await, Ok(Ok(_))) };
-        let became_ready = Box::pin(wait).await;
-        if became_ready { Ok(()) } else { Err(error::no_leader()) }
+        let became_ready = Box::pin(timeout(CATCH_UP_WAIT, self.local_reads.caught_up())).await;
+        if became_ready == Ok(true) { Ok(()) } else { Err(error::no_leader()) }
     }
 
     /// Ends once this server has had no leader for longer than an election usually takes.
@@ -201,24 +187,6 @@ async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leade
             is_leaderless.send_replace(false);
         }
     }
-}
-
-/// Sets `was_ready` once this server is ready. A read cannot check that itself: the first one may arrive after the
-/// leader is lost.
-async fn follow_readiness(mut status: StatusWatch, was_ready: watch::Sender<bool>) {
-    while status.wait_for(|it| it.as_ref().is_some_and(|it| it.read_readiness == Readiness::Ready)).await.is_ok() {
-        was_ready.send_replace(true);
-        // A server has no status during a repair or a reset. Afterwards, its state is as old as after a restart.
-        if status.wait_for(Option::is_none).await.is_err() {
-            return;
-        }
-        was_ready.send_replace(false);
-    }
-}
-
-/// Maps our roles to the two of etcd. A member that is leaving still votes.
-const fn is_learner(role: MemberRole) -> bool {
-    !matches!(role, MemberRole::Voter | MemberRole::Leaving)
 }
 
 /// The release whose behaviour this port follows. Clients select features by it, and kubeadm 1.34 refuses one

@@ -1,7 +1,7 @@
 //! A connection of an etcd client: its admission, its socket, and its share of the memory of all clients.
 //!
-//! The listener calls `admit` for each new socket. That reads the first bytes, and hands the connection to `grpc.rs` or
-//! `gateway.rs`.
+//! The listener calls `admit` for each new socket. That reads the first bytes, and hands the connection to `http2.rs`
+//! or `gateway/http1.rs`.
 //!
 //! A client can send large requests, and then not read the responses. So that it cannot fill the memory, all clients
 //! share a *budget* (fault N5). Each part of a call that holds memory has a `Reservation`, and the connection reports
@@ -24,13 +24,14 @@ use bytes::{Buf, Bytes};
 use http::HeaderMap;
 use raft_net_tcp::internals::{AcceptedSocket, ConnectionPlace};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf, copy, sink};
+use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::lease::schedule::RenewalActivity;
 use super::reconnect::Reconnect;
-use super::{CallFacts, EtcdServer, Handler, call_options, error, gateway, grpc};
+use super::{CallFacts, EtcdServer, Handler, call_options, error, gateway, http2};
 use crate::local::LocalStore;
 use crate::local::download_log::DownloadLog;
 
@@ -45,6 +46,9 @@ pub(super) struct Connection {
     pub(super) downloads: DownloadLog,
     pub(super) reconnect: Reconnect,
     pub(super) renewals: RenewalActivity,
+    /// Held while the metrics are collected for this client. The budget doesn't count them until they are complete, so
+    /// concurrent requests over HTTP/2 must take turns.
+    pub(super) metrics_lock: Mutex<()>,
     socket: RefCell<AcceptedSocket>,
     /// The entry in the table of open connections, which a new connection may take if the port is full.
     place: ConnectionPlace,
@@ -96,6 +100,7 @@ pub(super) async fn admit(server: Arc<EtcdServer>, mut socket: AcceptedSocket) {
         downloads: DownloadLog::default(),
         reconnect: Reconnect::new(opened),
         renewals: RenewalActivity::new(opened),
+        metrics_lock: Mutex::new(()),
         socket: socket.into(),
         place,
         is_unauthenticated: Cell::new(true),
@@ -110,13 +115,13 @@ pub(super) async fn admit(server: Arc<EtcdServer>, mut socket: AcceptedSocket) {
     spawn_local(async move {
         let connection = Rc::new(connection);
         // Every connection of HTTP/2 begins with this text.
-        let is_grpc = head.starts_with(b"PRI * HTTP/2.0");
+        let is_http2 = head.starts_with(b"PRI * HTTP/2.0");
         let socket = SharedSocket { connection: connection.clone(), head };
         let serve = async {
-            if is_grpc {
-                grpc::serve(&connection, socket, &mut stop).await
+            if is_http2 {
+                http2::serve(&connection, socket, &mut stop).await
             } else {
-                gateway::serve(&connection, socket, &mut stop).await
+                gateway::http1::serve(&connection, socket, &mut stop).await
             }
         };
         tokio::select! {
@@ -316,7 +321,7 @@ impl AsyncRead for SharedSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
-        // `grpc.rs` ends this pause, and wakes the task itself.
+        // `http2.rs` ends this pause, and wakes the task itself.
         if self.connection.readable_bytes.get() == 0 {
             return Poll::Pending;
         }

@@ -151,6 +151,10 @@ pub(super) fn too_many_operations() -> Status {
     invalid("too many operations in txn request")
 }
 
+pub(super) fn incomplete() -> Status {
+    Status::invalid_argument("the request is incomplete")
+}
+
 pub(super) fn cancelled() -> Status {
     Status::cancelled("the client has cancelled the call")
 }

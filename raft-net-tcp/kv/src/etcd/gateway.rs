@@ -1,25 +1,19 @@
-//! Serves a connection that uses the JSON gateway: the same calls as in gRPC, as POST requests of HTTP/1.1. It also
-//! answers the probes, such as `GET /health`. `connection.rs` calls `serve`.
+//! The JSON gateway: the same calls as in gRPC, as POST requests. It also answers the probes, such as `GET /health`.
 //!
-//! The library `hyper` calls `respond` for each request. That starts a task for the call, which reads the whole
-//! request, and then passes its responses back through a channel. Each response is one *line* of the body. The first
-//! line decides the HTTP status, so an error in a running stream is only a last line.
+//! `gateway/http1.rs` and `gateway/http2.rs` call `respond` for each request, so both versions of HTTP pass the same
+//! checks. That starts a task for the call, which reads the whole request, and then passes its responses back through a
+//! channel. Each response is one *line* of the body. The first line decides the HTTP status, so an error in a running
+//! stream is only a last line.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, Bytes};
-use futures_util::FutureExt as _;
-use http::header::{CONNECTION, CONTENT_TYPE};
+use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use hyper::body::{Body, Frame, Incoming};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use raft_net_tcp::internals::StopGuard;
+use hyper::body::{Body as _, Incoming};
 use serde_json::{Deserializer, Value, json};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
@@ -29,11 +23,15 @@ use tonic::{Code, Status};
 use super::call::{Call, FIELD_BYTES, FIELDS_MAX, Input, Output, Wire, reserve_call};
 use super::call_options::CallOptions;
 use super::cluster::{CLUSTER_VERSION, SERVER_VERSION};
-use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
+use super::connection::{Connection, Payload, Reservation};
 use super::error;
 use super::grpc::MESSAGE_BYTES_MAX;
+use super::http2::Source;
 use super::routes::Route;
 use crate::monitor::json_response;
+
+pub(super) mod http1;
+pub(super) mod http2;
 
 /// The requests of a call: a sequence of JSON values.
 pub(super) struct JsonInput {
@@ -60,36 +58,26 @@ struct Lines {
     rest: mpsc::Receiver<(StatusCode, Payload)>,
 }
 
-/// Serves the requests of a connection until it ends, or the server stops.
-pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, stop: &mut StopGuard) {
-    let service = service_fn(|request| respond(connection.clone(), request));
-    // Without `writev`, the library would copy each response into a buffer that the budget does not count.
-    let served =
-        http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).writev(true).serve_connection(TokioIo::new(socket), service);
-    let mut served = pin!(served);
-    tokio::select! {
-        biased;
-        _ = &mut served => return,
-        () = stop.requested() => {}
-    }
-    // The server stops. This completes the current request, and closes an idle connection at once (fault K3).
-    served.as_mut().graceful_shutdown();
-    drop(served.await);
+/// The body of an HTTP request.
+enum RequestBody {
+    Http1(Incoming),
+    Http2(Source),
 }
 
 /// Answers a probe, or starts the task of a call. Returns as soon as the HTTP status is known, and the body follows.
-async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Result<Response<Lines>, Infallible> {
+async fn respond(connection: &Rc<Connection>, request: Request<RequestBody>) -> Response<Lines> {
     let (lines, mut rest) = mpsc::channel(1);
     let mut content_type = HeaderValue::from_static("application/json");
-    let first = if matches!(*request.method(), Method::GET | Method::HEAD)
-        && let Some(probed) = probe(&connection, request.uri()).await
-    {
-        let (mut head, body) = probed.into_parts();
+    let first = if matches!(*request.method(), Method::GET | Method::HEAD) && is_probe(request.uri().path()) {
+        // A probe ignores the body, which must not pile up in the HTTP library meanwhile.
+        let uri = request.map(drop).into_parts().0.uri;
+        // Without the box, each request would have room for this state.
+        let (mut head, body) = Box::pin(probe(connection, &uri)).await.into_parts();
         content_type = head.headers.remove(CONTENT_TYPE).unwrap_or(content_type);
-        match Payload::new(&connection, body.into()) {
+        match Payload::new(connection, body.into()) {
             Ok(body) => Some((head.status, body)),
             // The answer does not fit into the memory budget.
-            Err(error) => Some((http_status(error.code()), Payload::uncounted(&connection, error.message().into()))),
+            Err(error) => Some((http_status(error.code()), Payload::uncounted(connection, error.message().into()))),
         }
     } else {
         let output = JsonOutput { connection: connection.clone(), lines, is_stream: false, sent_bytes: 0 };
@@ -97,59 +85,54 @@ async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Resu
         rest.recv().await
     };
 
-    // A stream may end without any line. Its status is then OK.
+    // Every call sends a line, unless its task is aborted.
     let (status, first) = first.unzip();
     let mut response = Response::new(Lines { first, rest });
-    *response.status_mut() = status.unwrap_or(StatusCode::OK);
+    *response.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     response.headers_mut().insert(CONTENT_TYPE, content_type);
-
-    // Closing an idle connection could race with the client's next request, so only a failed response announces it.
-    if status == Some(StatusCode::SERVICE_UNAVAILABLE)
-        && connection.reconnect.due(&connection.server).now_or_never().is_some()
-    {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    }
-    Ok(response)
+    response
 }
 
-/// Answers `/version`, a health probe or `/metrics`. Returns `None` for any other path.
-async fn probe(connection: &Connection, uri: &Uri) -> Option<Response<String>> {
-    match uri.path() {
-        "/version" => {
-            Some(json_response(json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}).to_string()))
-        }
-        // Without the box, each request would have room for this state.
-        path @ ("/livez" | "/readyz" | "/health" | "/metrics") => {
-            Some(Box::pin(connection.server.monitor.respond(path, uri.query().unwrap_or_default())).await)
-        }
-        _ => None,
+fn is_probe(path: &str) -> bool {
+    matches!(path.split('/').nth(1), Some("version" | "livez" | "readyz" | "health" | "metrics"))
+}
+
+/// Answers `/version`, a health probe or `/metrics`.
+async fn probe(connection: &Connection, uri: &Uri) -> Response<String> {
+    let path = uri.path();
+    if path == "/version" {
+        return json_response(json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}).to_string());
     }
+    let _guard = if path == "/metrics" { Some(connection.metrics_lock.lock().await) } else { None };
+    connection.server.monitor.respond(path, uri.query().unwrap_or_default()).await
 }
 
 /// The task of one call: finds its route, reads its body, and runs it.
-async fn handle(request: Request<Incoming>, output: JsonOutput) {
+async fn handle(request: Request<RequestBody>, output: JsonOutput) {
     let (head, body) = request.into_parts();
     let connection = output.connection.clone();
     let options = CallOptions::new(&head.headers, const { HeaderName::from_static("grpc-metadata-hasleader") });
     let handler = connection.handler(&head.headers);
+    drop(head.headers);
 
-    let route = if head.method == Method::POST { Route::of_json_path(head.uri.path()) } else { None };
+    let path = head.uri.path();
+    let route = Route::of_json_path(path);
     // The user is recognized before the body is read, because a large body may not fit into the budget for
     // unauthenticated clients.
     if let Some(route) = route {
         handler.recognize(route.guard).await;
     }
-    let method = route.map(|route| route.method).ok_or_else(|| {
-        Status::not_found(format!("this server does not implement {} {}", head.method, head.uri.path()))
-    });
 
     // The body is read even for an unknown path. An error in the body takes precedence.
-    match JsonInput::read(&connection, body).await.and_then(|input| Ok((method?, input))) {
-        Ok((method, input)) => {
+    let unknown = || format!("this server does not implement {} {path}", head.method);
+    match (JsonInput::read(&connection, body).await, route) {
+        (Err(error), _) => output.fail(&error).await,
+        (Ok(input), Some(route)) if head.method == Method::POST => {
             let call = Call { input: Input::Json(input), output: Output::Json(output) };
-            handler.handle(method, options, call).await;
+            handler.handle(route.method, options, call).await;
         }
-        Err(error) => output.fail(&error).await,
+        (Ok(_), None) if !is_probe(path) => output.fail(&Status::not_found(unknown())).await,
+        (Ok(_), _) => output.fail_with(StatusCode::METHOD_NOT_ALLOWED, &Status::unimplemented(unknown())).await,
     }
 }
 
@@ -165,19 +148,28 @@ pub(super) fn line_of_stream<A: Wire>(message: &A, out: &mut Vec<u8>) {
     out.extend(b"}\n");
 }
 
+impl RequestBody {
+    /// Returns the next piece of the body, or `None` at its end.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        match self {
+            Self::Http1(body) => {
+                let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
+                let frame = frame.transpose().map_err(|_| error::incomplete())?;
+                Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+            }
+            Self::Http2(source) => source.next().await.transpose(),
+        }
+    }
+}
+
 impl JsonInput {
     /// Reads the whole body. Fails if it stalls, or exceeds a limit or the memory budget.
-    async fn read(connection: &Rc<Connection>, mut body: Incoming) -> Result<Self, Status> {
+    async fn read(connection: &Rc<Connection>, mut body: RequestBody) -> Result<Self, Status> {
         let memory = reserve_call(connection)?;
         let stall_max = connection.server.limits.client_stall_max;
-        let incomplete = || Status::invalid_argument("the request is incomplete");
         let mut all = Vec::new();
         let mut fields = 0;
-        loop {
-            let next_frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
-            let Some(frame) = timeout(stall_max, next_frame).await.map_err(|_| incomplete())? else { break };
-            let data = frame.map_err(|_| incomplete())?.into_data().unwrap_or_default();
-
+        while let Some(data) = timeout(stall_max, body.next()).await.map_err(|_| error::incomplete())?? {
             // The limit is that of gRPC, but base64 needs 4 bytes for 3.
             if all.len() + data.len() > MESSAGE_BYTES_MAX / 3 * 4 {
                 return Err(error::too_large());
@@ -214,14 +206,18 @@ impl JsonOutput {
         self.lines.send((StatusCode::OK, line)).await.map_err(|_| error::cancelled())
     }
 
-    /// Ends when `hyper` has dropped the response, because the connection has ended.
+    /// Ends when the response is dropped, because the client has cancelled the request or disconnected.
     pub(super) async fn closed(&self) {
         self.lines.closed().await;
     }
 
     /// Ends the call with an error, in the form that etcd's gateway uses for a stream or for a single response.
     pub(super) async fn fail(self, error: &Status) {
-        let status = http_status(error.code());
+        self.fail_with(http_status(error.code()), error).await;
+    }
+
+    /// Sends an error as the last line, even if the memory budget is used up.
+    async fn fail_with(self, status: StatusCode, error: &Status) {
         let code = error.code() as i32;
         let text = error.message();
         let body = if self.is_stream {
@@ -230,42 +226,34 @@ impl JsonOutput {
         } else {
             json!({"error": text, "code": code, "message": text})
         };
-        self.send_last(status, &body).await;
-    }
-
-    /// Sends the last line, even if the memory budget is used up.
-    async fn send_last(self, status: StatusCode, body: &Value) {
         let line = format!("{body}{}", if self.is_stream { "\n" } else { "" });
         drop(self.lines.send((status, Payload::uncounted(&self.connection, line.into()))).await);
     }
 }
 
-impl Body for Lines {
-    type Data = Payload;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Payload>, Infallible>>> {
-        let line = match self.first.take() {
-            Some(first) => Some(first),
-            None => std::task::ready!(self.rest.poll_recv(context)).map(|(_, line)| line),
-        };
-        Poll::Ready(line.map(|line| Ok(Frame::data(line))))
+impl Lines {
+    /// Returns the next line, or `None` after the last one.
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Payload>> {
+        match self.first.take() {
+            Some(first) => Poll::Ready(Some(first)),
+            None => self.rest.poll_recv(context).map(|next| next.map(|(_, line)| line)),
+        }
     }
 }
 
-/// Returns the HTTP status for an error code of gRPC.
+/// Returns the HTTP status for a gRPC error code, as in grpc-gateway 1.16, which etcd 3.5 uses.
 const fn http_status(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

@@ -1,37 +1,27 @@
-//! Serves a connection that uses gRPC over HTTP/2. `connection.rs` calls `serve`.
+//! Serves one gRPC call, which `http2.rs` has accepted.
 //!
-//! The crate `h2` implements HTTP/2. Each call is one of its streams, and gets a task of its own. On the stream, each
-//! message has a prefix with its length. The status of the call follows the last response, in the trailers.
+//! On the call's stream, each message has a prefix with its length. The status of the call follows the last response,
+//! in the trailers.
 //!
 //! This file frames the messages itself, because the server of `tonic` neither counts its buffers towards our memory
 //! budget, nor lets another thread encode.
 
 use std::future::poll_fn;
-use std::rc::Rc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use h2::server::{Builder, SendResponse};
-use h2::{Reason, RecvStream, SendStream};
+use h2::server::SendResponse;
+use h2::{RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
-use raft_net_tcp::internals::StopGuard;
-use tokio::task::coop::consume_budget;
-use tokio::task::spawn_local;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::call::{Call, Input, Output, reserve_call};
+use super::call::{Call, Input, Output};
 use super::call_options::CallOptions;
-use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
+use super::connection::{Payload, Reservation};
 use super::error;
-
-mod buffered_socket;
-mod source;
-
-use buffered_socket::BufferedSocket;
-use source::Source;
+use super::http2::{Source, wait_for_room};
+use super::routes::Route;
 
 /// Splits the received bytes of a call into messages.
 pub(super) struct GrpcInput {
@@ -53,100 +43,18 @@ pub(super) struct GrpcOutput {
     pub(super) sent_bytes: usize,
 }
 
-/// A connection of HTTP/2, which yields the calls of the client.
-type Calls = h2::server::Connection<BufferedSocket, Payload>;
-
-/// Serves the calls of a connection until it ends. If the server stops, the accepted calls are completed first.
-pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, stop: &mut StopGuard) {
-    let socket = BufferedSocket::new(socket, connection.reservation());
-    let handshake = Builder::new()
-        .max_concurrent_streams(CALLS_MAX)
-        // By default, `h2` closes a connection after a burst of cancellations or of small frames. But an ordinary
-        // client may cancel all its calls, or renew all its leases, at once (fault N16). The input per time slice
-        // limits both instead.
-        .max_pending_accept_reset_streams(usize::MAX)
-        .data_frame_budget(WINDOW_BYTES as usize)
-        .max_header_list_size(HEAD_BYTES_MAX as u32)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .initial_window_size(WINDOW_BYTES)
-        .max_send_buffer_size(SEND_BUFFER_BYTES)
-        .handshake(socket.clone());
-    connection.readable_bytes.set(INPUT_BYTES_PER_TIME_SLICE);
-    let Ok(mut calls) = handshake.await else { return };
-
-    tokio::select! {
-        () = serve_until_closed(connection, &socket, &mut calls) => return,
-        () = stop.requested() => {}
-    }
-
-    // The server stops. This sends GOAWAY, and accepts calls until the client has confirmed it, so that calls on their
-    // way do not fail (fault K3).
-    calls.graceful_shutdown();
-    while timeout(ROUND_TRIP_MAX, accept_all(connection, &socket, &mut calls)).await.is_err() {
-        // An idle client may not read its socket, and then never confirms. It has no call to lose.
-        if !calls.has_streams() {
-            calls.abrupt_shutdown(Reason::NO_ERROR);
-            return accept_all(connection, &socket, &mut calls).await;
-        }
-    }
-
-    // Input to a closed socket would reset the connection, and discard the last responses. So the client gets a moment
-    // to close first.
-    drop(timeout(ROUND_TRIP_MAX, connection.discard_input()).await);
-}
-
-/// Serves the calls of a connection until it ends, and sends GOAWAY if the client should try another server.
-async fn serve_until_closed(connection: &Rc<Connection>, socket: &BufferedSocket, calls: &mut Calls) {
-    tokio::select! {
-        () = accept_all(connection, socket, calls) => return,
-        () = connection.reconnect.due(&connection.server) => {}
-    }
-
-    // Unlike a stop, this has no deadline, so running calls such as a backup can take as long as they need.
-    calls.graceful_shutdown();
-    accept_all(connection, socket, calls).await;
-    // The kernel may still hold megabytes for a slow client, and would discard them if input reached a closed socket.
-    connection.discard_input().await;
-}
-
-/// Drives the connection, and starts a task for each new call. Returns when the connection has ended. Dropping the
-/// future loses nothing.
-async fn accept_all(connection: &Rc<Connection>, socket: &BufferedSocket, calls: &mut Calls) {
-    // `h2` reads all available input before it returns a call, and the budget does not count its buffers. So the socket
-    // pauses after a fixed amount of input, until the calls in it are accepted, and their tasks have run.
-    let mut poll_accept = |context: &mut Context<'_>| {
-        let accepted = calls.poll_accept(context);
-        // Only a failed send ends the connection. A full socket wakes this task later, and calls are accepted
-        // meanwhile.
-        let sent = socket.poll_send(context);
-        if let Poll::Ready(Err(_)) = sent {
-            return Poll::Ready(None);
-        }
-
-        // All calls so far are accepted, so the next time slice of input may follow.
-        if accepted.is_pending() {
-            let was_paused = connection.readable_bytes.replace(INPUT_BYTES_PER_TIME_SLICE) == 0;
-            // A paused socket has registered no waker, so this task must wake itself.
-            if was_paused {
-                context.waker().wake_by_ref();
-            }
-        }
-        accepted
-    };
-
-    while let Some(Ok((request, respond))) = poll_fn(&mut poll_accept).await {
-        let output = GrpcOutput { respond, stream: None, sent_bytes: 0 };
-        match reserve_call(connection) {
-            // Without the box, Tokio would copy the state of the call several times.
-            Ok(memory) => drop(spawn_local(Box::pin(handle(request, output, memory)))),
-            Err(error) => output.finish(Err(error)),
-        }
-        consume_budget().await;
-    }
+/// Whether a request is a gRPC call. Even a failed call has the HTTP status 200, which any other client would take for
+/// success. So a request for the gateway or a probe is never a gRPC call, whatever its content type.
+pub(super) fn is_call(request: &Request<RecvStream>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+    // A subtype or a parameter may follow, as in `application/grpc+proto`.
+    matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
+        && request.method() == Method::POST
+        && Route::of_json_path(request.uri().path()).is_none()
 }
 
 /// The task of one call. `memory` is the reservation from `reserve_call`.
-async fn handle(request: Request<RecvStream>, output: GrpcOutput, memory: Reservation) {
+pub(super) async fn handle(request: Request<RecvStream>, output: GrpcOutput, memory: Reservation) {
     let (head, stream) = request.into_parts();
     let options = CallOptions::new(&head.headers, HAS_LEADER);
     let handler = memory.connection.handler(&head.headers);
@@ -179,10 +87,10 @@ impl GrpcInput {
             let received = if self.buffer.is_empty() {
                 self.source.next().await
             } else {
-                timeout(stall_max, self.source.next()).await.map_err(|_| incomplete())?
+                timeout(stall_max, self.source.next()).await.map_err(|_| error::incomplete())?
             };
             let Some(data) = received.transpose()? else {
-                return if self.buffer.is_empty() { Ok(None) } else { Err(incomplete()) };
+                return if self.buffer.is_empty() { Ok(None) } else { Err(error::incomplete()) };
             };
             self.memory.grow(data.len())?;
             self.buffer.extend_from_slice(&data);
@@ -229,6 +137,10 @@ impl GrpcInput {
 }
 
 impl GrpcOutput {
+    pub(super) const fn new(respond: SendResponse<Payload>) -> Self {
+        Self { respond, stream: None, sent_bytes: 0 }
+    }
+
     /// Sends the headers of the response.
     pub(super) fn begin(&mut self) -> Result<(), Status> {
         self.stream = Some(self.respond.send_response(response_head(), false).map_err(|_| error::cancelled())?);
@@ -240,15 +152,7 @@ impl GrpcOutput {
         match &mut self.stream {
             // Nothing was sent yet, so there is nothing to wait for.
             None => self.begin()?,
-            Some(stream) => {
-                // `h2` would queue any amount. Room for one byte shows that it has sent most of the earlier responses.
-                stream.reserve_capacity(1);
-                while stream.capacity() == 0 {
-                    let Some(Ok(_)) = poll_fn(|context| stream.poll_capacity(context)).await else {
-                        return Err(error::cancelled());
-                    };
-                }
-            }
+            Some(stream) => wait_for_room(stream).await?,
         }
         let stream = self.stream.as_mut().ok_or_else(error::cancelled)?;
         stream.send_data(payload, false).map_err(|_| error::cancelled())
@@ -288,10 +192,6 @@ fn response_head() -> Response<()> {
     head
 }
 
-fn incomplete() -> Status {
-    Status::invalid_argument("the request is incomplete")
-}
-
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const OK: HeaderValue = HeaderValue::from_static("0");
@@ -301,19 +201,3 @@ pub(super) const PREFIX_BYTES: usize = 5;
 
 /// The largest message that a client may send, as in etcd.
 pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
-
-/// The most concurrent calls per connection. It is high, because a client waits without an error at this limit. The
-/// memory budget should end first.
-const CALLS_MAX: u32 = 1 << 17;
-
-/// The input that a client may send per round trip. The window of etcd grows to the same size.
-const WINDOW_BYTES: u32 = 16 << 20;
-
-/// The input after which the socket pauses. `h2` holds about this much per connection, which the budget does not count.
-const INPUT_BYTES_PER_TIME_SLICE: usize = 64 << 10;
-
-/// How long a stopping server waits for a reaction of the client.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-
-/// A stream takes no further response while this much of it is unsent.
-const SEND_BUFFER_BYTES: usize = 64 << 10;

@@ -156,8 +156,12 @@ impl Json for Bytes {
 
     fn read(value: Value, _: Names) -> Result<Self, String> {
         // Protobuf's JSON permits both alphabets of base64, with or without padding.
-        let decode = |text| STANDARD_NO_PAD.decode(text).or_else(|_| URL_SAFE_NO_PAD.decode(text)).ok();
-        let bytes = value.as_str().and_then(|text| decode(text.trim_end_matches('=')));
+        let decode = |text: &str| {
+            let text = text.trim_end_matches('=');
+            STANDARD_NO_PAD.decode(text).or_else(|_| URL_SAFE_NO_PAD.decode(text)).ok()
+        };
+        // Many encoders wrap their output, and Go's decoder skips the line ends. Only such a text needs a copy.
+        let bytes = value.as_str().and_then(|text| decode(text).or_else(|| decode(&text.replace(['\r', '\n'], ""))));
         bytes.map(Self::from).ok_or_else(|| "expected a string in base64".into())
     }
 }
@@ -210,6 +214,16 @@ mod tests {
         let mut out = Vec::new();
         Event { kind: 1, kv, prev_kv: Some(KeyValue::default()) }.write(&[], &mut out);
         assert_eq!(out, br#"{"type":"DELETE","kv":{"key":"aw==","mod_revision":"7"},"prev_kv":{}}"#);
+    }
+
+    #[test]
+    fn base64_may_have_line_ends_but_no_spaces() {
+        for text in ["Zm9vYg==\n", "Zm9v\r\nYg==\r\n", "\nZm9vYg=\n=", "Zm9vYg\n"] {
+            assert_eq!(Bytes::read(text.into(), &[]), Ok("foob".into()), "{text:?}");
+        }
+        for text in ["Zm9v Yg==", "Zg==\nZg==\n"] {
+            assert_eq!(Bytes::read(text.into(), &[]), Err("expected a string in base64".into()), "{text:?}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Decides when a server that is unavailable asks a client to reconnect (fault K3).
 //!
 //! A client behind a load balancer or a Kubernetes Service has only one address, so it needs a new connection to reach
-//! another server. `grpc.rs` asks for that with GOAWAY, and `gateway.rs` with `Connection: close`.
+//! another server. `http2.rs` asks for that with GOAWAY, and `gateway/http1.rs` with `Connection: close`.
 //!
 //! Only clients whose calls were refused are asked. The others keep their connections, because a server without a
 //! leader still answers serializable reads, and a Service has no ready server to connect to while the quorum is lost.
@@ -43,7 +43,7 @@ impl Reconnect {
     pub(super) async fn due(&self, server: &EtcdServer) {
         loop {
             self.refused.notified().await;
-            // The gateway polls this future only once, and even an expired timer may not be ready at the first poll.
+            // HTTP/1.1 polls this future only once, and even an expired timer may not be ready at the first poll.
             if Instant::now() < self.earliest {
                 sleep_until(self.earliest.into()).await;
             }

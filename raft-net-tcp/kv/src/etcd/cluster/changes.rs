@@ -13,10 +13,10 @@ use raft_kv::internals::Right;
 use raft_net_tcp::{Client, Error, Rejection};
 use tonic::{Code, Status};
 
-use super::is_learner;
 use crate::etcd::messages::{HeaderResponse, MemberAddRequest, MemberListResponse, MemberRef, MoveLeaderRequest};
 use crate::etcd::{Handler, error};
 use crate::local::{Consistency, LocalError};
+use crate::monitor::is_learner;
 
 impl Handler {
     /// Always fails, because our servers need an id that this request lacks. For an existing member it returns the

@@ -1,4 +1,4 @@
-//! Receives the bytes of the requests of one gRPC call. `grpc.rs` splits them into messages.
+//! Receives the bytes of one call's requests. `grpc.rs` or the gateway splits them into messages.
 //!
 //! HTTP/2 lets a client send one *window* of bytes before the server has read them. Our windows are large, so that
 //! distant clients are fast (fault N16). But the memory budget does not count the bytes that the library `h2` holds. So
@@ -14,7 +14,7 @@ use crate::etcd::connection::Reservation;
 use crate::etcd::error;
 
 /// The place from which a call gets its bytes.
-pub(super) enum Source {
+pub(in crate::etcd) enum Source {
     /// The call reads from `h2` itself.
     Stream(RecvStream),
     /// A task reads from `h2`, and queues each piece with its reservation. The budget bounds the queue.
@@ -25,7 +25,7 @@ pub(super) enum Source {
 
 impl Source {
     /// Returns the next piece of input, or `None` at the end. Dropping the future loses nothing.
-    pub(super) async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+    pub(in crate::etcd) async fn next(&mut self) -> Option<Result<Bytes, Status>> {
         match self {
             Self::Stream(stream) => {
                 let Ok(data) = stream.data().await? else { return Some(Err(error::cancelled())) };
@@ -42,7 +42,7 @@ impl Source {
     }
 
     /// Starts a task that reads while the call is busy. It counts the bytes for the connection of `call`.
-    pub(super) fn read_ahead(&mut self, call: &Reservation) {
+    pub(in crate::etcd) fn read_ahead(&mut self, call: &Reservation) {
         let (sender, queue) = unbounded_channel();
         let mut stream = std::mem::replace(self, Self::ReadAhead(queue));
         let connection = call.connection.clone();

@@ -1,7 +1,7 @@
 //! Collects the writes of `h2`, the HTTP/2 library, so that the responses of one poll share a system call.
 //!
 //! `h2` writes the head and the body of each response of 1 KiB or more separately, and then flushes. `BufWriter` would
-//! send at each flush. This socket ignores flushes instead, and `grpc.rs` sends the collected bytes once `h2` has
+//! send at each flush. This socket ignores flushes instead, and `http2.rs` sends the collected bytes once `h2` has
 //! nothing more to write. The input passes through `authority.rs`.
 
 use std::cell::RefCell;
