@@ -132,6 +132,13 @@ impl KvMachine {
         &self.store.retention.servers
     }
 
+    /// The URLs that each server has published for etcd clients.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn client_urls(&self) -> &BTreeMap<NodeId, Vec<String>> {
+        &self.store.client_urls
+    }
+
     /// The users and the roles.
     #[must_use]
     #[doc(hidden)]
@@ -280,7 +287,7 @@ fn count(len: usize) -> u64 {
 
 /// The newest version of the commands, replies and snapshots.
 ///
-/// These are the same in versions 1 and 2. Activating version 2 raises the
+/// Version 2 stores the servers' client URLs. Activating it also raises the
 /// [limit on sessions](raft_typed::session::SessionLimits::default), which release 0.4.0 would not do.
 const VERSION: u32 = 2;
 

@@ -148,6 +148,9 @@ fn operation_json(operation: &Operation) -> Json {
         Operation::LimitHistory { server, limits } => {
             described("limit_history", json!({ "server": server.0, "limits": limits }))
         }
+        Operation::PublishUrls { server, urls } => {
+            described("publish_urls", json!({ "server": server.0, "urls": urls }))
+        }
     }
 }
 

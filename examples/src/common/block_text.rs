@@ -103,7 +103,9 @@ impl RetryMarker {
 fn internal_command(command: &[u8]) -> Option<String> {
     match Caller::decode_command(command).ok()?.1 {
         KvCommand::OpenSession { client, .. } => Some(format!("client {} opens a session", client_id(client))),
-        KvCommand::Direct { operation } if matches!(*operation, [Operation::LimitHistory { .. }]) => {
+        KvCommand::Direct { operation }
+            if matches!(*operation, [Operation::LimitHistory { .. } | Operation::PublishUrls { .. }]) =>
+        {
             Some(command_text(&operation))
         }
         KvCommand::Direct { .. } | KvCommand::Write { .. } => None,

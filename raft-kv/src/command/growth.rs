@@ -40,7 +40,8 @@ impl Operation<&[u8]> {
             | Self::RenewLease { .. }
             | Self::RevokeLease { .. }
             | Self::Compact { .. }
-            | Self::LimitHistory { .. } => 0,
+            | Self::LimitHistory { .. }
+            | Self::PublishUrls { .. } => 0,
         };
         // A timer has a copy of the key.
         self.key().map_or(0, |key| key.canonical.len()).saturating_add(created + ITEM_BYTES)

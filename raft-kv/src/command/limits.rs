@@ -99,6 +99,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
             }
             Self::If { conditions, .. } => conditions.iter().map(Condition::bytes).sum(),
             Self::DeleteRange { keys } => keys.bytes(),
+            Self::PublishUrls { urls, .. } => urls.iter().map(String::len).sum(),
             Self::GrantLease { .. }
             | Self::RenewLease { .. }
             | Self::RevokeLease { .. }
@@ -125,7 +126,8 @@ impl<B: AsRef<[u8]>> Operation<B> {
             | Self::RevokeLease { .. }
             | Self::Compact { .. }
             | Self::LimitHistory { .. }
-            | Self::ChangeUsers(_) => false,
+            | Self::ChangeUsers(_)
+            | Self::PublishUrls { .. } => false,
         }
     }
 
@@ -148,7 +150,8 @@ impl<B: AsRef<[u8]>> Operation<B> {
             | Self::RevokeLease { .. }
             | Self::Compact { .. }
             | Self::LimitHistory { .. }
-            | Self::ChangeUsers(_) => None,
+            | Self::ChangeUsers(_)
+            | Self::PublishUrls { .. } => None,
         }
     }
 }

@@ -138,6 +138,15 @@ pub enum Operation<B = Bytes> {
     },
     /// Changes users or roles: [`OperationOutcome::Applied`].
     ChangeUsers(Box<UserChange>),
+    /// Records the URLs at which a server accepts etcd clients: [`OperationOutcome::Applied`]. The servers send this
+    /// themselves.
+    #[doc(hidden)]
+    PublishUrls {
+        /// The server.
+        server: NodeId,
+        /// Empty if it has no etcd port or has left the cluster.
+        urls: Vec<String>,
+    },
 }
 
 /// The result of an [`Operation`].

@@ -23,6 +23,7 @@ impl<B> Operation<B> {
             | Self::RevokeLease { .. }
             | Self::Compact { .. }
             | Self::LimitHistory { .. } => 1,
+            Self::PublishUrls { .. } => 2,
             Self::Edit { edit, .. } => match edit {
                 Edit::Append(_) | Edit::Overwrite { .. } | Edit::AddFloat(_) => 1,
             },

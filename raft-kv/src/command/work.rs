@@ -84,7 +84,8 @@ impl<B> Operation<B> {
             | Self::RenewLease { .. }
             | Self::RevokeLease { .. }
             | Self::Compact { .. }
-            | Self::LimitHistory { .. } => false,
+            | Self::LimitHistory { .. }
+            | Self::PublishUrls { .. } => false,
         }
     }
 }
@@ -112,6 +113,7 @@ impl Estimate {
                 (key_work(key), VALUE_BYTES_MAX)
             }
             Op::DeleteRange { keys } => (0, if keys.single().is_some() { ITEM_WORK } else { usize::MAX }),
+            Op::PublishUrls { urls, .. } => (urls.len().saturating_mul(ITEM_WORK), 0),
             Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } | Op::ChangeUsers(_) => {
                 (0, usize::MAX)
             }

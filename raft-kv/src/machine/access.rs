@@ -76,7 +76,7 @@ impl Store {
             Operation::Compact { .. } => rights.cover_key(&Literal::key_of_bytes(COMPACTION_KEY), Write),
             // Only operators and users with the role root may send these. `Users::check` accepts them without this
             // check.
-            Operation::LimitHistory { .. } | Operation::ChangeUsers(_) => false,
+            Operation::LimitHistory { .. } | Operation::ChangeUsers(_) | Operation::PublishUrls { .. } => false,
         }
     }
 

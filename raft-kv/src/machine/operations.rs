@@ -148,6 +148,10 @@ impl Execution<'_> {
                 self.store.retention.set_limits(server, limits);
                 self.applied()
             }
+            Operation::PublishUrls { server, urls } => {
+                self.store.publish_urls(*server, urls);
+                self.applied()
+            }
             Operation::ChangeUsers(change) => {
                 // `make_mut` copies all users if they are shared, for example with a snapshot. That differs between
                 // servers, so the copy is always charged.

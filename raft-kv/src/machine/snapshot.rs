@@ -1,8 +1,9 @@
 //! Writes the store as a snapshot, and restores it from one. Each item is encoded by `raft_typed::codec`.
 //!
 //! ```text
-//!     FORMAT
+//!     FORMAT             or FORMAT_WITH_URLS
 //!     StateHeader        with the users and the roles
+//!     client URLs        only in FORMAT_WITH_URLS
 //!     leases             in the order of their ids
 //!     pairs              in the order of their canonical keys, each with its revisions and lifetime
 //!     changes            the newest first, each with the record that it has replaced
@@ -12,13 +13,14 @@
 //! of a later change. So each record is written once. To find the new records, a restore undoes all changes, and then
 //! applies them again.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::Digest;
 use raft_core::error::{RestoreError, SnapshotError};
 use raft_core::machine::{FrozenState, LogTime, SnapshotReader};
+use raft_core::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -49,6 +51,9 @@ pub(super) struct StateHeader {
     /// The number of the oldest change in the history.
     first_change: u64,
     users: Arc<Users>,
+    /// These follow the other fields, unless there are none.
+    #[serde(skip)]
+    client_urls: BTreeMap<NodeId, Vec<String>>,
 }
 
 /// The canonical key, the revision, and the previous record.
@@ -56,6 +61,10 @@ type StoredChange<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 
 /// "kvstate" and, in the highest byte, the version of the format.
 pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x08");
+
+/// The format of a state that has client URLs. None has any before version 2 is active, so release 0.4.0 can read every
+/// snapshot until then.
+const FORMAT_WITH_URLS: u64 = u64::from_le_bytes(*b"kvstate\x09");
 
 /// A restore first drops a store above this size, so that the memory need not hold two large states. A smaller one
 /// stays, so that its server can continue after an invalid snapshot.
@@ -76,14 +85,37 @@ impl StateHeader {
             changes,
             first_change: store.history.first(),
             users: store.users.clone(),
+            client_urls: store.client_urls.clone(),
         }
+    }
+
+    /// Reads the format and the header at the start of a snapshot.
+    fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Self, RestoreError> {
+        let format: u64 = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
+        if format != FORMAT && format != FORMAT_WITH_URLS {
+            return Err(RestoreError::new(format_error(format)));
+        }
+        let mut header: Self = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
+        if format == FORMAT_WITH_URLS {
+            header.client_urls = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
+        }
+        require(format == header.format(), "its format doesn't match its contents")?;
+        Ok(header)
+    }
+
+    fn format(&self) -> u64 {
+        if self.client_urls.is_empty() { FORMAT } else { FORMAT_WITH_URLS }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        if self.client_urls.is_empty() { codec::encode(self) } else { codec::encode(&(self, &self.client_urls)) }
     }
 
     /// Returns the digest of the state with this header. The sums are those of the pairs, the leases and the changes.
     ///
     /// It does not cover `FORMAT`, so that programs with different formats of snapshots agree on the digest.
     pub(super) fn digest(&self, sums: [[u8; 16]; 3]) -> Digest {
-        Digest(Sha256::new().chain_update(codec::encode(self)).chain_update(sums.as_flattened()).finalize().into())
+        Digest(Sha256::new().chain_update(self.encode()).chain_update(sums.as_flattened()).finalize().into())
     }
 }
 
@@ -128,7 +160,8 @@ pub(super) fn freeze(
             out.append(&item)
         };
 
-        write(&mut |out| _ = codec::encode_into(&(FORMAT, &header), out))?;
+        write(&mut |out| _ = codec::encode_into(&header.format(), out))?;
+        write(&mut |out| out.extend(header.encode()))?;
         for lease in leases {
             let hash = hash_lease(&mut lease_sum, &lease);
             lease_sum.add(hash);
@@ -168,12 +201,8 @@ pub(super) fn freeze(
 /// The snapshot may be invalid, so the order and the consistency of its items are checked. No memory is reserved for
 /// the numbers in its header, which may be wrong (fault N1).
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> Result<Store, RestoreError> {
-    let format: u64 = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
-    if format != FORMAT {
-        return Err(RestoreError::new(format_error(format)));
-    }
-    let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change, users } =
-        snapshot.next_item(|bytes| codec::decode_next(bytes))?;
+    let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change, users, client_urls } =
+        StateHeader::read(snapshot)?;
     if previous.size().saturating_add(count(previous.history.bytes())) > KEPT_BYTES_MAX {
         snapshot.discard_state(previous);
     }
@@ -185,6 +214,7 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     store.history = History::starting_at(first_change);
     store.retention = retention;
     store.users = users;
+    store.client_urls = client_urls;
     store.revisions = revisions;
     store.time = LogTime { now, unix, gap: None };
     require(
@@ -252,12 +282,13 @@ fn require(condition: bool, what: &str) -> Result<(), RestoreError> {
     if condition { Ok(()) } else { Err(RestoreError::new(what)) }
 }
 
-/// Explains why a snapshot does not begin with [`FORMAT`].
+/// Explains why a snapshot does not begin with a known format.
 fn format_error(found: u64) -> String {
     let [name @ .., version] = found.to_le_bytes();
-    let [expected_name @ .., expected] = FORMAT.to_le_bytes();
+    let [expected_name @ .., oldest] = FORMAT.to_le_bytes();
+    let [.., newest] = FORMAT_WITH_URLS.to_le_bytes();
     if name == expected_name {
-        format!("its format has version {version}, and this program reads version {expected}")
+        format!("its format has version {version}, and this program reads versions {oldest} to {newest}")
     } else {
         "it is not a snapshot of the key-value machine".into()
     }

@@ -11,11 +11,12 @@
 //! The store has no clock. [`advance`](Store::advance) receives the time from the log: the date, and
 //! *log time*, which is the time for which the cluster has had a leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::machine::{LogTime, TimeGap};
-use raft_core::{LogIndex, Term, mark};
+use raft_core::{LogIndex, NodeId, Term, mark};
 use serde::{Deserialize, Serialize};
 
 use super::canonical_key::CanonicalKey;
@@ -52,6 +53,8 @@ pub(super) struct Store {
     /// The time of the last call of [`advance`](Self::advance).
     pub(super) time: LogTime,
     pub(super) users: Arc<Users>,
+    /// The URLs at which each server accepts etcd clients.
+    pub(super) client_urls: BTreeMap<NodeId, Vec<String>>,
 }
 
 /// The newest revision, and the oldest ones that are still available.
@@ -310,12 +313,25 @@ impl Store {
         Ok(deleted)
     }
 
+    /// Replaces a server's client URLs. An empty list removes the server's entry.
+    pub(super) fn publish_urls(&mut self, server: NodeId, urls: &[String]) {
+        if urls.is_empty() {
+            self.client_urls.remove(&server);
+        } else {
+            self.client_urls.insert(server, urls.into());
+        }
+    }
+
     /// Sets the time, and deletes the leases and keys that have expired.
     pub(super) fn advance(&mut self, time: LogTime) {
         self.time = time;
         match time.gap {
             Some(TimeGap::Election) => self.timers.extend_leases(),
-            Some(TimeGap::Recovery(term)) => self.revisions.skip_lost(term),
+            Some(TimeGap::Recovery(term)) => {
+                self.revisions.skip_lost(term);
+                // These URLs may lead to the servers of the original cluster.
+                self.client_urls.clear();
+            }
             None => {}
         }
         self.revisions.end_grace_period(time.now);

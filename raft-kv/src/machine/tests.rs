@@ -116,6 +116,33 @@ impl Run {
     }
 }
 
+#[test]
+fn client_urls_are_replicated_state_until_they_are_withdrawn_or_the_cluster_is_recovered() {
+    let publish = |urls: &[&str]| {
+        let urls = urls.iter().map(ToString::to_string).collect();
+        codec::encode(&Operations::from(Operation::PublishUrls { server: NodeId(3), urls }))
+    };
+    assert_eq!(KvMachine::check_command(&publish(&[])).unwrap().version, 2);
+    let empty = KvMachine::default();
+    let mut machine = KvMachine::default();
+    machine.apply(&at(1), &publish(&["http://old:1"]));
+    let old_digest = machine.digest();
+    machine.apply(&at(2), &publish(&["http://a:1", "http://b:1"]));
+    assert_ne!(machine.digest(), old_digest);
+    assert_eq!(machine.status().revision, 1);
+
+    let mut restored = KvMachine::default();
+    restored.restore_from(&machine.encoded()).unwrap();
+    assert_eq!(restored.client_urls()[&NodeId(3)], ["http://a:1", "http://b:1"]);
+    assert_eq!(restored.digest(), machine.digest());
+
+    machine.apply(&at(3), &publish(&[]));
+    assert_eq!((machine.encoded(), machine.digest()), (empty.encoded(), empty.digest()));
+    let gap = Some(raft_core::machine::TimeGap::Recovery(Term(2)));
+    restored.advance(LogIndex(3), LogTime { gap, ..LogTime::default() });
+    assert!(restored.client_urls().is_empty());
+}
+
 pub(super) fn limit_history(bytes: u64) -> Operation {
     Operation::LimitHistory { server: NodeId(1), limits: Some(HistoryLimits::of_size(bytes)) }
 }
@@ -501,7 +528,7 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
         snapshot[at] = byte;
         KvMachine::default().restore_from(&snapshot).unwrap_err().what
     };
-    assert_eq!(refused(7, 4), "its format has version 4, and this program reads version 8");
+    assert_eq!(refused(7, 4), "its format has version 4, and this program reads versions 8 to 9");
     assert_eq!(refused(0, b'x'), "it is not a snapshot of the key-value machine");
 }
 

@@ -5,7 +5,7 @@
 //! * A read does not enter the log. It runs a function on this server's state machine, and checks the permissions in
 //!   that same state. A linearizable read first waits until this state has all completed writes.
 //!
-//! The submodules add logins, watches, the log of unusual requests, and the limits of the history.
+//! The submodules add logins, watches, the log of unusual requests, the limits of the history, and the servers' URLs.
 
 use std::borrow::Borrow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -32,6 +32,7 @@ pub(crate) mod local_reads;
 pub(crate) mod login;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 mod port_callers;
+pub(crate) mod published_urls;
 pub(crate) mod request_log;
 mod summary;
 mod unauthenticated;

@@ -46,6 +46,7 @@ pub(crate) fn operation_text(operation: &Operation) -> String {
         Operation::RevokeLease { id } => format!("lease revoke {id}"),
         Operation::Compact { revision } => format!("compact {revision}"),
         Operation::LimitHistory { server, .. } => format!("update the history limits of server {server}"),
+        Operation::PublishUrls { server, .. } => format!("update the etcd URLs of server {server}"),
         Operation::ChangeUsers(change) => change.to_string(),
     }
 }

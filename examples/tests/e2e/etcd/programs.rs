@@ -38,11 +38,9 @@ fn etcdctl_works_with_tls() {
     ran(&format!("lease keep-alive {lease} --once")).prints("TTL(600)");
     ran("lease list").prints(&lease);
     ran("lock job echo locked").prints("locked");
-    wait_until("all ports to be known", || ran("member list").stdout.matches("https://").count() == 6);
-    // This call may get the list from another server, which has not learned all ports yet.
     wait_until("three healthy ports", || {
-        let health = ran("endpoint health --cluster");
-        (health.stdout + &health.stderr).matches(" is healthy").count() == 3
+        let health = run_program(&mut etcdctl("endpoint health --cluster"), "");
+        health.status.success() && (health.stdout + &health.stderr).matches(" is healthy").count() == 3
     });
     ran("endpoint status").prints("3.5.30");
 

@@ -102,6 +102,7 @@ fn commands() -> Vec<(Vec<Operation>, &'static [Access])> {
     let of_root = vec![
         Operation::Compact { revision: 2 },
         Operation::LimitHistory { server: 1.into(), limits: None },
+        Operation::PublishUrls { server: 1.into(), urls: Vec::new() },
         UserChange::Disable.into(),
         Operation::read(UserQuery::Users.into()),
         Operation::read(UserQuery::Roles.into()),

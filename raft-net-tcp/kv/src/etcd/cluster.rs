@@ -1,32 +1,29 @@
-//! The calls MemberList and Status, and the view of the cluster that all calls share.
+//! The call Status, and the view of the cluster that all calls share.
 //!
 //! `ClusterView` follows the Raft status of this server. It provides the header of each response, and tells a call
-//! whether this server has a leader and has caught up. It also collects the *client URLs* of the members, at which
-//! their etcd ports can be reached. `cluster/changes.rs` has the calls that change the members.
+//! whether this server has a leader and has caught up. `cluster/members.rs` lists the members, and
+//! `cluster/changes.rs` has the calls that change them.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_core::status::{MemberStatus, Readiness};
-use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection, StatusWatch};
-use raft_typed::codec;
-use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn_local};
+use raft_core::status::Readiness;
+use raft_net_tcp::{ClientOptions, Error, Inbox, Rejection, StatusWatch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::kv::signed;
-use super::messages::{Member, MemberListResponse, ResponseHeader, StatusResponse};
+use super::messages::{ResponseHeader, StatusResponse};
 use super::{Handler, error};
 use crate::local::local_reads::LocalReads;
-use crate::local::{Consistency, LocalError, lock};
+use crate::local::{Consistency, LocalError};
 use crate::monitor::{Alarm, is_learner};
-use crate::native::request::StoreRequest;
 
 mod changes;
+mod members;
+
+use members::{ASK_TIME_MAX, Inquiry};
 
 /// The cluster as this server sees it.
 pub(super) struct ClusterView {
@@ -38,35 +35,13 @@ pub(super) struct ClusterView {
     local_reads: LocalReads,
     /// The options for requests to the other members.
     peers: ClientOptions,
-    /// The lock lets only one call ask the members.
-    urls: tokio::sync::Mutex<MemberUrls>,
-}
-
-/// A cache of the client URLs of the members.
-struct MemberUrls {
-    /// A member that does not respond keeps its last URLs.
-    by_member: Arc<Mutex<BTreeMap<NodeId, Vec<String>>>>,
-    /// When the wait for the last round of requests ended.
-    asked: Option<Instant>,
+    /// The client URLs of this server.
+    urls: Vec<String>,
+    /// The lock lets only one call ask the other members for theirs.
+    inquiry: Mutex<Inquiry>,
 }
 
 impl Handler {
-    /// Lists the members in the configuration of this server. Needs no leader.
-    pub(super) async fn member_list(&self, (): ()) -> Result<MemberListResponse, Status> {
-        let cluster = &self.server().cluster;
-        let (status, revision) = self.own_status().await?;
-        let urls = cluster.urls_of(&status.members).await;
-        let scheme = if cluster.peers.tls.is_some() { "https" } else { "http" };
-        let member = |MemberStatus { id, role, address, .. }: &MemberStatus| Member {
-            id: id.0.into(),
-            name: format!("server-{id}"),
-            peer_urls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
-            client_urls: urls.get(id).cloned().unwrap_or_default(),
-            is_learner: is_learner(*role),
-        };
-        Ok(MemberListResponse { header: self.header(revision), members: status.members.iter().map(member).collect() })
-    }
-
     /// Returns the status of this server. Needs no leader.
     pub(super) async fn status(&self, (): ()) -> Result<StatusResponse, Status> {
         let (status, revision) = self.own_status().await?;
@@ -109,8 +84,8 @@ impl ClusterView {
         let leader = follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender);
         inbox.spawn(|| leader);
         let local_reads = LocalReads::start(inbox);
-        let urls = MemberUrls { by_member: Arc::new(Mutex::new([(id, urls)].into())), asked: None }.into();
-        Self { id, inbox: inbox.clone(), status: inbox.status(), is_leaderless, local_reads, peers, urls }
+        let inquiry = Mutex::default();
+        Self { id, inbox: inbox.clone(), status: inbox.status(), is_leaderless, local_reads, peers, urls, inquiry }
     }
 
     /// Returns the header of a response. The id of the cluster is that of its lineage, which a restore or a forced
@@ -138,35 +113,6 @@ impl ClusterView {
     /// Whether [`leader_lost`](Self::leader_lost) would end at once.
     pub(super) fn is_leaderless(&self) -> bool {
         *self.is_leaderless.borrow()
-    }
-
-    /// Returns the client URLs of the members. The configuration has only the addresses that servers use among each
-    /// other, so this asks each member, unless the cache is fresh.
-    async fn urls_of(&self, members: &[MemberStatus]) -> BTreeMap<NodeId, Vec<String>> {
-        let mut urls = self.urls.lock().await;
-        if urls.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
-            let others = members.iter().filter(|member| member.id != self.id);
-            let requests = others.filter_map(|member| self.ask_for_urls(member, &urls));
-            // The requests continue after this wait, so that a later call has the URLs of a distant or busy member.
-            drop(timeout(ASK_WAIT, join_all(requests)).await);
-            urls.asked = Some(Instant::now());
-        }
-        lock(&urls.by_member).clone()
-    }
-
-    /// Starts a task that asks one member for its client URLs, over our own protocol, and stores them in `cache`. Returns
-    /// `None` if the member has no address.
-    fn ask_for_urls(&self, member: &MemberStatus, cache: &MemberUrls) -> Option<JoinHandle<()>> {
-        let id = member.id;
-        let mut client = Client::new([(id, member.address.as_ref()?)], self.peers.clone());
-        let by_member = Arc::clone(&cache.by_member);
-        Some(spawn_local(async move {
-            if let Ok(response) = client.ask(id, &codec::encode(&StoreRequest::EtcdUrls)).await
-                && let Ok(urls) = codec::decode(&response)
-            {
-                lock(&by_member).insert(id, urls);
-            }
-        }))
     }
 }
 
@@ -201,13 +147,3 @@ const LEADERLESS_TIMEOUTS: u32 = 6;
 /// How long a local read waits for a restarted server to catch up. After that it fails, and the client can try another
 /// server.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
-
-/// How long the cached URLs are fresh. MemberList needs no user, so this also limits the requests that any client can
-/// cause.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The deadline of a request to another member. With TLS it needs four round trips, which may each take a second.
-const ASK_TIME_MAX: Duration = Duration::from_secs(5);
-
-/// How long MemberList waits for the other members. It is short, because a member that is down causes this delay.
-const ASK_WAIT: Duration = Duration::from_millis(500);

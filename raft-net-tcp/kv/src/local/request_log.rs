@@ -224,6 +224,7 @@ impl<'a> Request<'a> {
             }
             Operation::Compact { .. } | Operation::LimitHistory { .. } => ("compaction", &[]),
             Operation::ChangeUsers(_) => ("users", &[]),
+            Operation::PublishUrls { .. } => ("members", &[]),
         };
         Self { name, key, ..self }
     }
