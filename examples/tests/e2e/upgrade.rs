@@ -260,7 +260,7 @@ fn session_limit(cluster: &Cluster, id: u16) -> u32 {
 }
 
 /// The folders with the programs of the old release and of the new one.
-fn releases() -> [PathBuf; 2] {
+pub(crate) fn releases() -> [PathBuf; 2] {
     ["OLD_PROGRAMS", "NEW_PROGRAMS"].map(|name| std::env::var_os(name).expect("set by .ci/upgrade").into())
 }
 

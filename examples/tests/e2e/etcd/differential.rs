@@ -15,6 +15,8 @@ use tokio::runtime::Runtime;
 use super::real_etcd::RealEtcd;
 use super::*;
 
+mod dead_member;
+mod http2;
 mod users;
 
 #[derive(Clone, Debug)]

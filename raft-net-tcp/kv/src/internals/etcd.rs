@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::uri::{Authority, Scheme};
-use http::{HeaderMap, HeaderValue, Request, Uri, header};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
 use prost::Message;
 use tokio::net::TcpStream;
 pub use tonic::{Code, Status};
@@ -84,6 +84,18 @@ impl EtcdClient {
         let mut sender = self.requests.clone().ready().await.map_err(unavailable)?;
         let (head, requests) = sender.send_request(request, false).map_err(unavailable)?;
         Ok(EtcdCall { requests, head, responses: None, buffer: BytesMut::new() })
+    }
+
+    /// Sends a request that isn't gRPC on the same connection, as a proxy does for the gateway and the probes.
+    pub async fn http(&self, method: &str, path: &str, body: &str) -> Result<Response<RecvStream>, Status> {
+        let request = Request::builder().method(method).uri(format!("http://localhost{path}"));
+        let mut request = request.body(()).map_err(unavailable)?;
+        request.headers_mut().clone_from(&self.metadata);
+        let mut sender = self.requests.clone().ready().await.map_err(unavailable)?;
+        let (response, mut stream) = sender.send_request(request, false).map_err(unavailable)?;
+        // The server may have answered and closed the stream already.
+        drop(stream.send_data(body.to_owned().into(), true));
+        response.await.map_err(unavailable)
     }
 }
 
