@@ -9,7 +9,7 @@
 //! A backup may be large, so each step reads the file again instead of keeping it in memory.
 
 use std::fs::File;
-use std::io::Seek as _;
+use std::io::{self, ErrorKind, Seek as _};
 use std::path::Path;
 
 use raft_core::error::RestoreError;
@@ -51,7 +51,7 @@ impl BackupInfo {
     /// # Errors
     /// The file cannot be read, or is not a complete backup.
     pub fn verify(path: &Path) -> Result<Self, BackupError> {
-        Self::of_file(&File::open(path)?)
+        Self::of_file(&open_backup(path)?)
     }
 
     /// Verifies a backup, and gives its state to a new `machine`, which must keep it in memory. This function blocks.
@@ -65,7 +65,7 @@ impl BackupInfo {
         }
 
         // The check also gives the snapshot to the machine.
-        let mut file = &File::open(path)?;
+        let mut file = &open_backup(path)?;
         let Contents { end, snapshot, .. } = Contents::check(file, &mut machine)?;
         let mut replay = Replay::new(machine, snapshot.map_or_else(ApplyState::new, |meta| meta.apply_state));
 
@@ -99,6 +99,17 @@ impl BackupInfo {
         let Contents { end, members, .. } = Contents::scan(file, |_| Ok(()))?;
         Ok(Self { group: end.group, last: end.last, members, may_be_old: end.may_be_old })
     }
+}
+
+/// Opens a backup. It has to be a regular file, because a pipe would be empty from the second pass on.
+pub(crate) fn open_backup(path: &Path) -> io::Result<File> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::new(
+            ErrorKind::InvalidInput,
+            "this is not a regular file: save the backup in one first",
+        ));
+    }
+    File::open(path)
 }
 
 impl Contents {

@@ -26,7 +26,7 @@ use raft_core::{Bytes, Configuration, Entry, GroupId, LogIndex, Payload, StateMa
 use raft_typed::Replicated;
 
 use crate::backup::file::{BackupSection, EndMark, damaged, has_known_chain, read};
-use crate::backup::info::Contents;
+use crate::backup::info::{Contents, open_backup};
 use crate::backup::{BackupError, check_not_restoring, run_blocking};
 use crate::error::{Cause, ServerError};
 use crate::event_loop::thread::wait_for_dropped;
@@ -127,7 +127,7 @@ impl VerifiedBackup {
     /// Reads and checks the whole file. `machine` is used for a test restore of its snapshot.
     pub(crate) fn open(path: &Path, mut machine: impl StateMachine) -> Result<Self, BackupError> {
         refuse_unreplicated(&mut machine)?;
-        let file = File::open(path)?;
+        let file = open_backup(path)?;
         let Contents { end, members, .. } = Contents::check(&file, &mut machine)?;
         Ok(Self { file, end, members })
     }
