@@ -19,6 +19,7 @@ use super::{Literal, MAX_NESTING, number, string};
 
 /// Parses all of `text` as one literal.
 pub(super) fn whole(text: &str) -> Result<Literal> {
+    refuse_nul(text)?;
     let mut parser = LiteralParser::new(text, Scope::Whole)?;
     let first = parser.sum()?.value;
     // At the top level, a tuple needs no brackets: `1, 2`.
@@ -33,8 +34,16 @@ pub(super) fn whole(text: &str) -> Result<Literal> {
 /// Parses one literal at the front of `text`, and returns it with the text after it.
 pub(super) fn prefix(text: &str) -> Result<(Literal, &str)> {
     let mut parser = LiteralParser::new(text, Scope::Prefix)?;
-    let first = parser.sum()?.value;
-    Ok((first, parser.cursor.rest()))
+    let first = parser.sum();
+    // A line may have thousands of literals, so a valid one must not scan the text after it.
+    let (parsed, rest) = text.split_at(if first.is_ok() { parser.cursor.at() } else { text.len() });
+    refuse_nul(parsed)?;
+    Ok((first?.value, rest))
+}
+
+/// Python refuses a NUL character anywhere in its source, even in a string or a comment.
+fn refuse_nul(text: &str) -> Result<()> {
+    text.find('\0').map_or(Ok(()), |at| Err(LiteralErrorKind::Nul.at(at)))
 }
 
 /// Decides where a literal outside brackets ends.
@@ -83,10 +92,6 @@ struct LiteralParser<'a> {
 impl<'a> LiteralParser<'a> {
     /// Returns a parser at the first token. Fails if there is none.
     fn new(text: &'a str, scope: Scope) -> Result<Self> {
-        // Python refuses a NUL character anywhere in its source, even in a string or a comment.
-        if let Some(at) = text.find('\0') {
-            return Err(LiteralErrorKind::Nul.at(at));
-        }
         let mut cursor = Cursor::new(text);
         cursor.skip_lines()?;
         if cursor.peek().is_none() {
@@ -477,6 +482,8 @@ mod tests {
         assert!(Literal::parse_prefix("1abc").is_err());
         assert!(Literal::parse_prefix("1+2j+3j").is_err());
         assert!(Literal::parse_prefix("").is_err());
+        assert_eq!(Literal::parse_prefix("'\0' 1"), Err(LiteralErrorKind::Nul.at(1)));
+        assert_eq!(Literal::parse_prefix("None '\0'"), Ok((Literal::None, " '\0'")), "the rest is not read");
         assert_eq!(read("'a' 'b'").as_deref(), Ok("'ab'"));
         assert_eq!(read("1, 2").as_deref(), Ok("(1, 2)"));
     }
