@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use raft_runtime::Cause;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{Error as PemError, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -28,10 +28,12 @@ pub(super) struct PemFiles {
     authority: Option<PemFile>,
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 struct PemFile {
     path: PathBuf,
     bytes: Vec<u8>,
+    /// `false` for a pipe, which can only be read once.
+    is_regular: bool,
 }
 
 /// The decoded files.
@@ -60,7 +62,11 @@ impl PemFiles {
     }
 
     pub(super) fn read_again(&self) -> Result<Self, TcpError> {
-        Self::read(&self.certificate.path, &self.key.path, self.authority.as_ref().map(|file| file.path.as_path()))
+        Ok(Self {
+            certificate: self.certificate.read_again()?,
+            key: self.key.read_again()?,
+            authority: self.authority.as_ref().map(PemFile::read_again).transpose()?,
+        })
     }
 
     pub(super) fn certificate_path(&self) -> &Path {
@@ -73,7 +79,7 @@ impl PemFiles {
         let mut material = KeyMaterial {
             validity: chain.iter().filter_map(Validity::of).min(),
             chain,
-            key: PrivateKeyDer::from_pem_slice(&self.key.bytes).map_err(invalid(&self.key.path))?,
+            key: self.key.private_key()?,
             roots: RootCertStore::empty().into(),
             clients: WebPkiClientVerifier::no_client_auth(),
             authority_validity: None,
@@ -87,13 +93,50 @@ impl PemFiles {
 
 impl PemFile {
     fn read(path: &Path) -> Result<Self, TcpError> {
-        Ok(Self { path: path.into(), bytes: std::fs::read(path).map_err(invalid(path))? })
+        let bytes = std::fs::read(path).map_err(invalid(path))?;
+        // A file that a renewal has just removed must still be read again.
+        let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
+        Ok(Self { path: path.into(), bytes, is_regular })
+    }
+
+    fn read_again(&self) -> Result<Self, TcpError> {
+        if self.is_regular { Self::read(&self.path) } else { Ok(self.clone()) }
+    }
+
+    /// Returns the text without indentation and byte order marks, of which joined files have several.
+    ///
+    /// `rustls` silently skips a section unless its marker is at the very start of a line, so this fails if any marker
+    /// would still be skipped.
+    fn text(&self) -> Result<String, TcpError> {
+        // Only the comments between the sections may have other characters than ASCII.
+        let text = String::from_utf8_lossy(&self.bytes);
+        if text.contains('\0') {
+            return Err(invalid(&self.path)("the file is in UTF-16 or a binary format: save it as PEM in UTF-8"));
+        }
+        let lines: Vec<&str> = text.split(['\n', '\r', '\u{feff}']).map(str::trim).collect();
+        let is_hidden = |line: &str| {
+            line.contains("BEGIN CERTIFICATE") && !line.starts_with("-----BEGIN ") && !line.starts_with('#')
+        };
+        if lines.iter().any(|line| is_hidden(line)) {
+            return Err(invalid(&self.path)(
+                "each -----BEGIN CERTIFICATE----- needs a line of its own and plain hyphens",
+            ));
+        }
+        Ok(lines.join("\n"))
+    }
+
+    fn private_key(&self) -> Result<PrivateKeyDer<'static>, TcpError> {
+        PrivateKeyDer::from_pem_slice(self.text()?.as_bytes()).map_err(|error| match error {
+            PemError::NoItemsFound => invalid(&self.path)("the file has no unencrypted private key in PEM format"),
+            error => invalid(&self.path)(error),
+        })
     }
 
     /// Decodes all certificates in this file. Fails if there is none.
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TcpError> {
-        let all: Vec<_> =
-            CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<_, _>>().map_err(invalid(&self.path))?;
+        let all: Vec<_> = CertificateDer::pem_slice_iter(self.text()?.as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(invalid(&self.path))?;
         if all.is_empty() { Err(invalid(&self.path)("the file has no certificate in PEM format")) } else { Ok(all) }
     }
 }
@@ -147,3 +190,38 @@ pub(super) fn validity_error(certificate: &CertificateDer<'_>, time: UnixTime) -
 /// The limit for encrypted data that `rustls` buffers while the socket accepts no more. The budgets of connections do
 /// not include this memory, so it is only the size of one full TLS record.
 pub(super) const BUFFER_BYTES_MAX: Option<usize> = Some(16 << 10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECTION: &str = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+
+    fn file(bytes: impl Into<Vec<u8>>) -> PemFile {
+        PemFile { path: "ca.pem".into(), bytes: bytes.into(), is_regular: true }
+    }
+
+    #[test]
+    fn byte_order_marks_line_endings_and_indentation_hide_no_section() {
+        let indented = format!("  {}", SECTION.replace('\n', " \n  "));
+        for text in [format!("\u{feff}{SECTION}"), SECTION.replace('\n', "\r\n"), indented] {
+            assert_eq!(file(text.repeat(2)).certificates().unwrap(), [vec![1, 2, 3].into(), vec![1, 2, 3].into()]);
+            let key = file(text.replace("CERTIFICATE", "PRIVATE KEY")).private_key().unwrap();
+            assert_eq!(key.secret_der(), [1, 2, 3]);
+        }
+    }
+
+    #[test]
+    fn only_a_comment_sign_disables_a_section() {
+        assert_eq!(file(format!("# {SECTION}{SECTION}")).certificates().unwrap().len(), 1);
+        let appended_as_utf16 = SECTION.bytes().chain(SECTION.encode_utf16().flat_map(u16::to_le_bytes)).collect();
+        for (bytes, cause) in [
+            (appended_as_utf16, "UTF-16"),
+            (SECTION.trim().repeat(2).into_bytes(), "a line of its own"),
+            (format!("{SECTION}{}", SECTION.replace("--", "—")).into_bytes(), "plain hyphens"),
+        ] {
+            let error = file(bytes).certificates().unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}
