@@ -96,6 +96,7 @@ async fn main() -> ExitCode {
 
 async fn run(Settings { id, peers, address, certs, restore }: Settings) -> Result<(), Cause> {
     let tls = Tls::load(&certs, id).map_err(|error| format!("cannot load certificates from {certs:?}: {error}"))?;
+    let peers = peers.iter().map(|address| address.trim()).filter(|address| !address.is_empty());
     let mut options = RaftOptions::new(id, (1_u32..).zip(peers));
     options.address = address;
     // With `join`, only `init` creates a cluster, so the same options also suit a server that is added later.

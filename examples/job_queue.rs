@@ -33,6 +33,7 @@ use axum::middleware::map_request;
 use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use clap::Parser;
+use clap::builder::BoolishValueParser;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use raft_net_tcp::raft_core::NodeId;
 use raft_net_tcp::{Application, Cause, Error, Leadership, LogTime, Monitor, Options, Raft, Tls};
@@ -129,7 +130,7 @@ struct Settings {
     #[arg(long, env = "RAFT_HTTP")]
     http: Option<String>,
     /// This server's data directory [default: data/jobs-ID]
-    #[arg(long, env = "RAFT_DATA")]
+    #[arg(long, env = "RAFT_DATA", value_parser = parse_directory)]
     data: Option<PathBuf>,
     /// This server's certificate, from `raftkv server certs`. Required if the servers run on different machines
     #[arg(long, env = "RAFT_TLS")]
@@ -141,7 +142,7 @@ struct Settings {
     #[arg(long, env = "RAFT_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = 300)]
     election_timeout_ms: u64,
     /// Never create a cluster. If this server has no data, it waits for `init` or `add` from `raftkv client`
-    #[arg(long, env = "RAFT_JOIN")]
+    #[arg(long, env = "RAFT_JOIN", value_parser = BoolishValueParser::new())]
     join: bool,
     /// Create the data directory from this backup, then exit
     #[arg(long, value_name = "FILE")]
@@ -159,7 +160,11 @@ const LOCAL_PEERS: &str = "1=127.0.0.1:7201,2=127.0.0.1:7202,3=127.0.0.1:7203";
 
 fn parse_peer(text: &str) -> Result<(u32, String), Cause> {
     let (id, address) = text.split_once('=').ok_or("expected ID=HOST:PORT")?;
-    Ok((id.parse()?, address.into()))
+    Ok((id.trim().parse()?, address.trim().into()))
+}
+
+fn parse_directory(text: &str) -> Result<PathBuf, &'static str> {
+    if text.starts_with('~') { Err("~ is only expanded by a shell: write the full path") } else { Ok(text.into()) }
 }
 
 #[tokio::main]
