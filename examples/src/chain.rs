@@ -19,6 +19,7 @@ use crate::client::execute::merged;
 use crate::common::block_text;
 use crate::common::escape::without_controls;
 use crate::common::terminal::{check_output, print_error, progress_bar};
+use crate::common::values::check_not_pipe;
 use noted_block::NotedBlock;
 
 mod backup;
@@ -126,11 +127,10 @@ enum ChainError {
 #[must_use]
 pub fn main(args: &ChainArgs) -> ExitCode {
     let result = match &args.command {
-        // A backup is read several times, so a good one in a pipe would look incomplete.
         ChainCommand::Verify { path, .. } | ChainCommand::Export { path, .. }
-            if path.exists() && !path.is_file() && !path.is_dir() =>
+            if let Err(error) = check_not_pipe(path) =>
         {
-            Err(ChainError::Unusable(format!("{} is not a regular file: save the backup in one first", path.display())))
+            Err(ChainError::Unusable(error))
         }
         ChainCommand::Verify { path, height: Some(_), .. } if path.is_file() => {
             Err(ChainError::Unusable("--height and --hash need the directory of a server".into()))

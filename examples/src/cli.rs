@@ -84,6 +84,7 @@ impl Program {
         let bench = settings::with_client_variables(BenchArgs::command());
         let client = settings::with_client_variables(ClientArgs::command()).subcommand(bench);
         let client = shell::with_examples(client, &self.typed("client"));
+        let subcommands = [DemoArgs::command(), server, client, ChainArgs::command(), CompletionsArgs::command()];
         Command::new("raftkv")
             .about("A replicated key-value store built on Raft")
             .after_help("To get started, run: raftkv demo")
@@ -92,7 +93,7 @@ impl Program {
             .arg_required_else_help(true)
             // The name of the program selects the subcommand, and usage lines begin with it.
             .multicall(self != Self::Raftkv)
-            .subcommands([DemoArgs::command(), server, client, ChainArgs::command(), CompletionsArgs::command()])
+            .subcommands(subcommands.map(settings::with_value_parsers))
     }
 
     const fn name(self) -> &'static str {

@@ -9,9 +9,11 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::{ClientOptions, GroupId};
 use tokio::runtime::Runtime;
 
+use crate::common::lines::Line;
 use crate::common::options::{SharedArgs, TlsArgs, UserArgs};
 use crate::common::terminal::{CommandInput, print_bytes, print_client_log, print_error, print_line};
-use command::{ClientCommand, UsageError, time};
+use crate::common::values::time;
+use command::{ClientCommand, UsageError};
 use execute::{CommandOutput, CommandSource, Console, Exit, RawOutput, execute_in};
 
 pub mod bench;
@@ -82,7 +84,7 @@ impl ClientArgs {
     /// Whether the command is `backup -`.
     fn prints_backup(&self) -> bool {
         let Ok((_, words)) = shell::split_id(&self.words) else { return false };
-        let command = ClientCommand::parse_bytes(words.join(" ".as_ref()).as_encoded_bytes());
+        let command = ClientCommand::parse(&words.join(" ".as_ref()).to_string_lossy());
         matches!(command, Ok(Some(ClientCommand::Backup(path))) if path == "-")
     }
 }
@@ -136,21 +138,24 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let runtime = crate::runtime()?;
     print_client_log();
     if let Err(error) = runtime.block_on(args.login.log_in(&mut client)) {
-        let output = runtime.block_on(execute::failed(&mut client, "login", error));
+        let mut output = runtime.block_on(execute::failed(&mut client, "login", error));
+        if let (Exit::Failed, Some(hint)) = (output.exit, args.login.login_hint()) {
+            output = output.with_hint(hint);
+        }
         print_output(args, &output);
         return Ok(output.exit);
     }
     if !words.is_empty() {
-        let line = words.join(" ".as_ref());
+        let line = Line { number: None, bytes: words.join(" ".as_ref()).into_encoded_bytes() };
         let parsed = if args.raw { raw::parse(words, std::io::stdin()) } else { shell::parse(program, words) };
-        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_encoded_bytes(), parsed);
+        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, &line, parsed);
         return Ok(exit.unwrap_or(Exit::Ok));
     }
     let prompt = id.map_or_else(|| "client> ".into(), |id| format!("client {id}> "));
     let mut input = CommandInput::open(&prompt, command::NAMES.to_vec())?;
     let mut first_failure = Exit::Ok;
     while let Some(line) = input.next_line()? {
-        let parsed = ClientCommand::parse_bytes(&line);
+        let parsed = ClientCommand::parse_line(&line);
         let Some(exit) = run_line(args, &runtime, &mut client, input.source(), &line, parsed) else { break };
         if exit != Exit::Ok && !input.is_terminal() {
             first_failure = if first_failure == Exit::Ok { exit } else { first_failure };
@@ -168,7 +173,7 @@ fn run_line(
     runtime: &Runtime,
     client: &mut KvClient,
     source: CommandSource,
-    line: &[u8],
+    line: &Line,
     parsed: Result<Option<ClientCommand>, UsageError>,
 ) -> Option<Exit> {
     let console = Console { source, format: args.format(), timeout: args.timeout };
@@ -178,12 +183,13 @@ fn run_line(
         Ok(Some(ClientCommand::Help(page))) if args.output == ClientOutputFormat::Repr => {
             match page.text(FAULT_HELP, FAULT_HELP) {
                 Ok(text) => return print_line(&text).then_some(Exit::Ok),
-                Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),
+                Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(&line.bytes), &error),
             }
         }
         Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
-        Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),
+        Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(&line.bytes), &error),
     };
+    let output = output.located(line);
     let is_printed = print_output(args, &output);
     let exit = if args.raw && output.raw == RawOutput::Missing { Exit::Missing } else { output.exit };
     is_printed.then_some(exit)

@@ -3,7 +3,9 @@
 pub mod block_text;
 pub(crate) mod escape;
 pub(crate) mod http_server;
+pub mod lines;
 pub mod options;
 pub(crate) mod signals;
 pub mod system;
 pub mod terminal;
+pub(crate) mod values;

@@ -11,9 +11,11 @@ use raft_net_tcp::ClientOptions;
 use crate::client::ClientOutputFormat;
 use crate::client::command::{self, ClientCommand};
 use crate::client::execute::{CommandOutput, Console, Exit, execute_in, status_text, unreachable};
+use crate::common::lines::{self, Line};
 use crate::common::options::{CLIENT_MAX, SharedArgs, etcd_port};
 use crate::common::signals::interruptible;
 use crate::common::terminal::{CommandInput, print_error, print_line};
+use crate::common::values;
 use processes::ServerProcesses;
 use web::SharedProcesses;
 
@@ -45,7 +47,7 @@ pub struct DemoArgs {
     ///
     /// A number without a unit means seconds. By default, a request times out after 5s, while `watch` and `lock` wait
     /// indefinitely.
-    #[arg(long, value_name = "TIME", value_parser = command::time, hide_short_help = true)]
+    #[arg(long, value_name = "TIME", value_parser = values::time, hide_short_help = true)]
     timeout: Option<Duration>,
 }
 
@@ -86,7 +88,7 @@ const ELECTION_DEADLINE: Duration = Duration::from_secs(60);
 /// Runs the demo until its input ends. A script continues after a command that fails, because it may show a failure, but the
 /// demo then ends with an error.
 pub fn run(args: &DemoArgs) -> Result<(), String> {
-    if !args.shared.peers.is_empty() {
+    if !args.shared.peers().is_empty() {
         return Err("the demo starts all servers on this machine: use --servers and --base-port, not --peers".into());
     }
     let deadline = args.timeout.unwrap_or(TIMEOUT_DEFAULT);
@@ -125,13 +127,7 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
     let console = Console { source: input.source(), format: ClientOutputFormat::Repr, timeout: args.timeout };
     let mut failures = 0_u32;
     while let Some(line) = input.next_line()? {
-        match runtime.block_on(run_line(
-            &String::from_utf8_lossy(&line),
-            console,
-            &args.shared,
-            &mut client,
-            &processes,
-        )) {
+        match runtime.block_on(run_line(&line, console, &args.shared, &mut client, &processes)) {
             // The demo stops servers and cuts links on purpose.
             Some(Exit::Ok | Exit::Degraded) => {}
             Some(_) => failures = failures.saturating_add(1),
@@ -144,13 +140,15 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
 
 /// Returns `None` if the demo is to end.
 async fn run_line(
-    line: &str,
+    line: &Line,
     console: Console,
     shared: &SharedArgs,
     client: &mut KvClient,
     processes: &SharedProcesses,
 ) -> Option<Exit> {
-    let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
+    // The client's parser reports a line that isn't text.
+    let text = line.text().unwrap_or_default();
+    let result = match lines::words(text)[..] {
         [name @ ("failProcess" | "kill" | "start" | "pause" | "resume"), ref arguments @ ..] => {
             change_process(name, arguments, shared, &mut processes.lock())
         }
@@ -169,7 +167,7 @@ async fn run_line(
     match result {
         Ok(text) => print_line(&text).then_some(Exit::Ok),
         Err(error) => {
-            print_error(&error);
+            print_error(&line.locate(&error));
             Some(Exit::Failed)
         }
     }
@@ -246,17 +244,19 @@ fn server_id(word: &str, shared: &SharedArgs) -> Result<u16, String> {
 }
 
 /// The output also names the server that replied, and the block.
-async fn run_client_command(line: &str, console: Console, client: &mut KvClient) -> Option<Exit> {
-    let mut output = match ClientCommand::parse(line) {
+async fn run_client_command(line: &Line, console: Console, client: &mut KvClient) -> Option<Exit> {
+    let usage_error = |error| CommandOutput::usage_error(&String::from_utf8_lossy(&line.bytes), &error);
+    let output = match ClientCommand::parse_line(line) {
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
         Ok(Some(ClientCommand::Help(page))) => match page.text(FAULT_HELP, HELP) {
             Ok(text) => return print_line(&text).then_some(Exit::Ok),
-            Err(error) => CommandOutput::usage_error(line, &error),
+            Err(error) => usage_error(error),
         },
         Ok(Some(command)) => execute_in(console, client, &command).await,
-        Err(error) => CommandOutput::usage_error(line, &error),
+        Err(error) => usage_error(error),
     };
+    let mut output = output.located(line);
     if let Some(listing) = output.listing.take() {
         output.text = listing.into_text();
     }

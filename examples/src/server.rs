@@ -26,6 +26,7 @@ use crate::cli::environment::ignored_variables;
 use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
 use crate::common::system;
 use crate::common::terminal::print_line;
+use crate::common::values::{List, list};
 
 pub mod certs;
 mod client_ports;
@@ -195,8 +196,9 @@ pub struct ServerArgs {
     /// Confirm that these unreachable servers are stopped
     ///
     /// Use this with --force-new-cluster or --restore, and only after you've made sure that the servers aren't running.
-    #[arg(long, value_name = "ID", value_delimiter = ',', help_heading = "Recovery", hide_short_help = true)]
-    pub(crate) assume_stopped: Vec<u32>,
+    #[arg(long, value_name = "ID", value_parser = list(str::parse::<u32>))]
+    #[arg(help_heading = "Recovery", hide_short_help = true)]
+    pub(crate) assume_stopped: Vec<List<u32>>,
     /// Base port for naming clients in `failLink` and `fixLink`: client N is PORT + N
     #[arg(long, value_name = "PORT", default_value_t = 7000, help_heading = "Experiments", hide_short_help = true)]
     pub(crate) client_base_port: u16,
@@ -277,7 +279,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     }
     crate::runtime()?.block_on(async {
         tokio::spawn(reload_on_hangup(options.tcp.clone()));
-        let assume_stopped: Vec<NodeId> = args.assume_stopped.iter().copied().map(NodeId).collect();
+        let assume_stopped: Vec<NodeId> = args.assume_stopped.iter().flatten().copied().map(NodeId).collect();
         if args.force_new_cluster {
             force_new_cluster(args, options, &assume_stopped).await
         } else if let Some(path) = &args.restore {
@@ -314,7 +316,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let mut front_ends = FrontEnds::default();
     front_ends.redis_port = args.resp_port;
     front_ends.etcd_port = args.etcd_port;
-    front_ends.etcd_urls = args.client_ports.etcd_advertise.clone();
+    front_ends.etcd_urls = args.client_ports.etcd_advertise.concat();
     front_ends.listen = args.client_ports.client_listen;
     front_ends.history_age = args.history_seconds.map(Duration::from_secs);
     front_ends.history_bytes = args.history_mib.map(|mib| u64::from(mib) << 20);
@@ -417,7 +419,7 @@ fn short_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
     let is_missing =
         |id: &NodeId| *id != status.id && !listed.contains(id) && status.configuration.address(*id).is_none();
     let missing = status.configuration.members().into_iter().find(is_missing)?;
-    Some(if shared.peers.is_empty() {
+    Some(if shared.peers().is_empty() {
         format!("the cluster was created with more than {} servers: correct --servers", shared.servers)
     } else {
         format!("server {missing} is a member, but is not listed: correct --peers")
@@ -428,7 +430,7 @@ fn short_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
 /// exists, so a server that starts later is not refused for that.
 fn long_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
     // A number of servers cannot leave out a removed one, unless that is the last.
-    let (option, listed) = if shared.peers.is_empty() {
+    let (option, listed) = if shared.peers().is_empty() {
         ("--servers", vec![NodeId(shared.servers.into())])
     } else {
         ("--peers", shared.members())
@@ -474,7 +476,7 @@ fn explain(args: &ServerArgs, error: &ServerError) -> String {
              for an empty cluster",
             args.data_dir.display()
         ),
-        ServerError::ZeroId if args.shared.peers.is_empty() => no_member(args),
+        ServerError::ZeroId if args.shared.peers().is_empty() => no_member(args),
         _ => error.to_string(),
     }
 }
@@ -502,7 +504,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.join = args.join;
     raft.address = Some(own_address.clone());
     // Numbered servers usually share a directory, in which a majority can check that the others have no data.
-    raft.waits_for_all_members = !shared.peers.is_empty();
+    raft.waits_for_all_members = !shared.peers().is_empty();
     raft.cluster.clone_from(&shared.cluster);
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
@@ -563,8 +565,8 @@ fn reload_on_hangup(options: TcpOptions) -> impl Future<Output = ()> {
 }
 
 fn no_member(ServerArgs { id, shared, .. }: &ServerArgs) -> String {
-    let SharedArgs { servers, peers, .. } = shared;
-    if peers.is_empty() {
+    let servers = shared.servers;
+    if shared.peers().is_empty() {
         format!(
             "invalid id: the ids are 1 to {servers}. For a cluster of another size, use --servers; to add a server to a \
              cluster that is running, use a higher id and --join"

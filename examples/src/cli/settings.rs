@@ -2,17 +2,20 @@
 //!
 //! The option `--data-dir` is also the environment variable `RAFT_DATA_DIR`, and `data-dir` in the TOML file of `--config`.
 
+use std::any::TypeId;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser as _};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, CommandFactory as _};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _};
 use toml::{Table, Value};
 
 use super::{etcd_options, innermost};
 use crate::common::terminal::print_line;
+use crate::common::values;
 use crate::server::ServerArgs;
 
 /// Lets all options come from the environment.
@@ -26,6 +29,15 @@ pub(super) fn with_client_variables(client: Command) -> Command {
         "config" | "peers" | "servers" | "base_port" | "cluster" | "group" | "tls" | "tls_key" | "tls_ca" | "user" => {
             with_variable(arg)
         }
+        _ => arg,
+    })
+}
+
+/// Checks every path in a command and its subcommands, and lets every flag take values such as `True`, `yes` or `1`.
+pub(super) fn with_value_parsers(command: Command) -> Command {
+    command.mut_subcommands(with_value_parsers).mut_args(|arg| match arg.get_value_parser().type_id() {
+        id if id == TypeId::of::<PathBuf>() => arg.value_parser(PathBufValueParser::new().try_map(values::path)),
+        id if id == TypeId::of::<bool>() => arg.value_parser(BoolishValueParser::new()),
         _ => arg,
     })
 }
@@ -91,7 +103,12 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
         if !has_option(&command) {
             continue;
         }
+        let is_list = |arg: &Arg| arg.get_id() == id.as_str() && matches!(arg.get_action(), ArgAction::Append);
         let values = match value {
+            Value::Table(_) => return Err(format!("the file has no sections: remove [{name}]")),
+            Value::Array(values) if values.len() > 1 && !server.get_arguments().any(is_list) => {
+                return Err(format!("{name} takes one value, not a list"));
+            }
             Value::Array(values) => values.iter().map(text).collect(),
             value => vec![text(&value)],
         };

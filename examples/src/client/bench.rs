@@ -12,6 +12,7 @@ use crate::client::execute::Exit;
 use crate::client::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarget};
 use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs, UserArgs};
 use crate::common::terminal::{print_error, print_line};
+use crate::common::values::{List, list};
 
 /// Measure the throughput and latency of a running cluster
 ///
@@ -27,9 +28,8 @@ pub struct BenchArgs {
     #[command(flatten)]
     login: UserArgs,
     /// Number of concurrent clients in each round
-    #[arg(long, value_name = "N,N", value_delimiter = ',', default_value = "1,16,64,256",
-          value_parser = clap::value_parser!(u16).range(1..=4096))]
-    clients: Vec<u16>,
+    #[arg(long, value_name = "N,N", default_value = "1,16,64,256", value_parser = list(client_count))]
+    clients: Vec<List<u16>>,
     /// Number of clients that share each connection
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
     #[arg(hide_short_help = true)]
@@ -51,11 +51,16 @@ pub struct BenchArgs {
     #[arg(hide_short_help = true)]
     warm_up: u16,
     /// Report CPU time per request for the local servers with these process ids
-    #[arg(long, value_name = "PID,PID", value_delimiter = ',', hide_short_help = true)]
-    pids: Vec<u32>,
+    #[arg(long, value_name = "PID,PID", value_parser = list(str::parse::<u32>), hide_short_help = true)]
+    pids: Vec<List<u32>>,
     /// Print one JSON object per round
     #[arg(long)]
     json: bool,
+}
+
+fn client_count(text: &str) -> Result<u16, String> {
+    let count = text.parse().ok().filter(|count| (1..=4096).contains(count));
+    count.ok_or_else(|| format!("{text} is not a number from 1 to 4096"))
 }
 
 fn ratio(text: &str) -> Result<f64, String> {
@@ -99,14 +104,14 @@ fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
         read_ratio: args.read_ratio,
         warm_up: Duration::from_secs(args.warm_up.into()),
         measured: Duration::from_secs(args.seconds.into()),
-        pids: args.pids.clone(),
+        pids: args.pids.concat(),
     };
     let mut options = ClientOptions::default();
     options.tls = args.tls.load().map_err(LoadError::Setup)?;
     let mut client = KvClient::new(args.shared.client(CLIENT_MAX, options.clone()).map_err(LoadError::Setup)?);
     let token = runtime.block_on(args.login.log_in(&mut client)).map_err(LoadError::Request)?;
     let mut exit = Exit::Ok;
-    for (round, clients) in args.clients.iter().enumerate() {
+    for (round, clients) in args.clients.iter().flatten().enumerate() {
         let clients = create_clients(args, *clients, &options, token.as_deref()).map_err(LoadError::Setup)?;
         let fill_keys = round == 0 && args.read_ratio > 0.0;
         let round = runtime.block_on(generator.round(clients, fill_keys))?;

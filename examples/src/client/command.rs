@@ -1,22 +1,24 @@
 //! Parser for the commands of `client`: a name, then Python literals, with or without spaces between and inside them. Options
-//! follow the literals.
+//! follow the literals, and a comment may follow the complete command.
 
 use raft_core::NodeId;
 use raft_core::machine::ApplyStep;
 use raft_kv::literal::{Literal, LiteralError};
 use raft_kv::store::{Condition, Expiry, KeyRange, Operation, RangeQuery};
 
+use crate::common::values;
+
 mod arguments;
 mod help;
 mod keys;
 mod leases;
+mod sources;
 mod transaction;
 mod users;
 
-use arguments::Arguments;
-pub(crate) use arguments::time;
+use arguments::{Arguments, Comments, is_comment};
 pub use help::HelpPage;
-pub(crate) use help::unknown_command;
+pub(crate) use help::{NAME_CHARS_MAX, unknown_command};
 pub(crate) use keys::prefix_range;
 pub use leases::{LeaseCommand, LockCommand};
 pub use users::UserCommand;
@@ -241,81 +243,66 @@ Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {'a': 1.5}";
 impl ClientCommand {
     /// Parses a line; `None` if it is empty or a comment (`#`).
     pub fn parse(line: &str) -> Result<Option<Self>, UsageError> {
+        Self::parse_with(line, Comments::Allowed)
+    }
+
+    fn parse_with(line: &str, comments: Comments) -> Result<Option<Self>, UsageError> {
         let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
+        if line.is_empty() || is_comment(line) {
             return Ok(None);
         }
         // A literal may follow the name without a space: put{'a': 1} [2].
         let end = line.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(line.len());
         let (name, rest) = line.split_at(end);
+        let arguments = |usage| Arguments::new(rest, usage, comments);
+        // These are the arguments of a command that takes no literals and no names.
+        let plain = comments.strip(rest);
         let command = match name {
-            "get" => all_of(rest, "get <key>", keys::get),
-            "put" => all_of(rest, "put <key> <value>", keys::put),
-            "del" => all_of(rest, "del <key>", keys::del),
-            "cas" => all_of(rest, "cas <key> <expected> <new>", keys::cas),
-            "scan" => all_of(rest, SCAN_USAGE, keys::scan),
-            "txn" => all_of(rest, transaction::USAGE, transaction::transaction),
-            "watch" => all_of(rest, "watch [key] [--prefix] [--from <revision>]", keys::watch),
-            "history" => all_of(rest, "history [key]", keys::history),
-            "compact" => all_of(rest, "compact <revision>", |it| it.positive().map(Self::Compact)),
-            "lease" => all_of(rest, leases::LEASE_USAGE, leases::lease),
-            "lock" => leases::lock(Arguments::new(rest, leases::LOCK_USAGE)).map(Self::Lock),
-            "status" => status(rest),
-            "init" => without_arguments(rest, Self::Init),
-            "members" => without_arguments(rest, Self::Members),
-            "add" => add(rest),
-            "promote" => one_id(rest, "promote").map(Self::Promote),
-            "remove" => one_id(rest, "remove").map(Self::Remove),
-            "transfer" => one_id(rest, "transfer").map(Self::Transfer),
-            "stoppable" => one_id(rest, "stoppable").map(Self::Stoppable),
-            "activate" => rest
+            "get" => all_of(arguments("get <key>"), keys::get),
+            "put" => all_of(arguments("put <key> <value>"), keys::put),
+            "del" => all_of(arguments("del <key>"), keys::del),
+            "cas" => all_of(arguments("cas <key> <expected> <new>"), keys::cas),
+            "scan" => all_of(arguments(SCAN_USAGE), keys::scan),
+            "txn" => all_of(arguments(transaction::USAGE), transaction::transaction),
+            "watch" => all_of(arguments("watch [key] [--prefix] [--from <revision>]"), keys::watch),
+            "history" => all_of(arguments("history [key]"), keys::history),
+            "compact" => all_of(arguments("compact <revision>"), |it| it.positive().map(Self::Compact)),
+            "lease" => all_of(arguments(leases::LEASE_USAGE), leases::lease),
+            "lock" => leases::lock(arguments(leases::LOCK_USAGE)).map(Self::Lock),
+            "status" => status(plain),
+            "init" => without_arguments(plain, Self::Init),
+            "members" => without_arguments(plain, Self::Members),
+            "add" => add(plain),
+            "promote" => one_id(plain, "promote").map(Self::Promote),
+            "remove" => one_id(plain, "remove").map(Self::Remove),
+            "transfer" => one_id(plain, "transfer").map(Self::Transfer),
+            "stoppable" => one_id(plain, "stoppable").map(Self::Stoppable),
+            "activate" => plain
                 .trim()
                 .parse()
                 .ok()
                 .filter(|version| *version > 0)
                 .map(Self::Activate)
                 .ok_or_else(|| UsageError::Syntax("usage: activate <version>, for example: activate 2".into())),
-            "skip" => ApplyStep::parse(rest)
+            "skip" => ApplyStep::parse(plain)
                 .map(Self::Skip)
                 .ok_or_else(|| UsageError::Syntax("usage: skip <step>, for example: skip 17.0".into())),
-            "resume" => without_arguments(rest, Self::Resume),
-            "snapshot" => without_arguments(rest, Self::Snapshot),
-            "scrub" => without_arguments(rest, Self::Scrub),
-            "hash" => without_arguments(rest, Self::Hash),
-            "backup" if rest.is_empty() => {
-                Err(UsageError::Syntax("usage: backup <file>, for example: backup monday.backup".into()))
-            }
-            "backup" => Ok(Self::Backup(rest.trim().into())),
-            "auth" => all_of(rest, users::AUTH_USAGE, users::auth),
-            "user" => all_of(rest, users::USER_USAGE, users::user),
-            "role" => all_of(rest, users::ROLE_USAGE, users::role),
-            "help" => Ok(help::help(rest)),
-            "exit" | "quit" => without_arguments(rest, Self::Exit),
+            "resume" => without_arguments(plain, Self::Resume),
+            "snapshot" => without_arguments(plain, Self::Snapshot),
+            "scrub" => without_arguments(plain, Self::Scrub),
+            "hash" => without_arguments(plain, Self::Hash),
+            "backup" => all_of(arguments("backup <file>, for example: backup monday.backup"), backup),
+            "auth" => all_of(arguments(users::AUTH_USAGE), users::auth),
+            "user" => all_of(arguments(users::USER_USAGE), users::user),
+            "role" => all_of(arguments(users::ROLE_USAGE), users::role),
+            "help" => Ok(help::help(plain)),
+            "exit" | "quit" => without_arguments(plain, Self::Exit),
             _ => {
                 let word = line.split(' ').next().unwrap_or(line);
                 Err(unknown_command(word))
             }
         };
         command.map(Some)
-    }
-
-    /// Like [`parse`](Self::parse), for a line that may not be UTF-8.
-    pub fn parse_bytes(line: &[u8]) -> Result<Option<Self>, UsageError> {
-        let not_utf8 = |_| UsageError::Syntax(r"this line is not UTF-8. Write such bytes as in b'\xff'".into());
-        Self::parse(std::str::from_utf8(line).map_err(not_utf8)?)
-    }
-
-    /// Like [`parse`](Self::parse), for the arguments of a program. Those after `lock <name> --` stay as they are.
-    pub fn parse_words(words: &[String]) -> Result<Option<Self>, UsageError> {
-        let mut command = Self::parse(&words.join(" "))?;
-        if let Some(Self::Lock(lock)) = &mut command
-            && let Some([_, program, arguments @ ..]) =
-                words.iter().position(|it| it == "--").and_then(|at| words.get(at..))
-        {
-            lock.program = program.clone();
-            lock.arguments = arguments.into();
-        }
-        Ok(command)
     }
 
     /// The name of the command.
@@ -357,15 +344,24 @@ impl ClientCommand {
 
 const SCAN_USAGE: &str = "scan [prefix] [limit], where the prefix is a string or bytes, and the limit a number from 1";
 
-/// Fails if `parse` does not read all of `text`.
+/// Fails if `parse` does not read all of the arguments.
 fn all_of(
-    text: &str,
-    usage: &'static str,
+    mut arguments: Arguments<'_>,
     parse: fn(&mut Arguments<'_>) -> Result<ClientCommand, UsageError>,
 ) -> Result<ClientCommand, UsageError> {
-    let mut arguments = Arguments::new(text, usage);
     let command = parse(&mut arguments)?;
     arguments.end().map(|()| command)
+}
+
+fn backup(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
+    let name = if arguments.has_string() {
+        String::from_utf8(arguments.string()?).ok()
+    } else {
+        Some(arguments.phrase().into())
+    };
+    let name = name.filter(|name| !name.is_empty()).ok_or_else(|| arguments.error())?;
+    values::path(name.as_str().into()).map_err(UsageError::Syntax)?;
+    Ok(ClientCommand::Backup(name))
 }
 
 fn add(text: &str) -> Result<ClientCommand, UsageError> {
@@ -411,6 +407,7 @@ fn without_arguments(rest: &str, command: ClientCommand) -> Result<ClientCommand
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::lines::Line;
 
     fn parse(line: &str) -> ClientCommand {
         ClientCommand::parse(line).unwrap().unwrap()
@@ -525,5 +522,64 @@ mod tests {
     fn empty_lines_and_comments_are_skipped() {
         assert_eq!(ClientCommand::parse("   "), Ok(None));
         assert_eq!(ClientCommand::parse("# put 1 2"), Ok(None));
+    }
+
+    #[test]
+    fn a_comment_may_follow_a_complete_command() {
+        let commands = "put '#' 1|get 1 --at 2|scan|watch|history|txn get 1|lease grant 5|status|init|add 4 a:1|\
+            remove 4|activate 2|skip 17.0|backup my file|backup 'a #1'|user add ann|auth login ann #secret|\
+            role list|help|exit";
+        for command in commands.split('|') {
+            assert_eq!(parse(&format!("{command}  # it's a comment")), parse(command), "{command}");
+        }
+        for wrong in ["put 'color' #fff", "remove # 4", "get 1 # one\nget 2", "# one\nget 2", "backup # monday"] {
+            assert!(ClientCommand::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_hash_sign_in_a_name_or_among_the_arguments_of_a_shell_is_no_comment() {
+        let login = |password: &str| ClientCommand::Users("auth", UserCommand::LogIn("ann".into(), password.into()));
+        assert_eq!(parse("auth login ann #secret"), login("#secret"));
+        assert_eq!(parse("auth login ann sec#ret"), login("sec#ret"));
+        assert_ne!(parse("user add ann #secret"), parse("user add ann"));
+        assert_eq!(parse("backup #1"), ClientCommand::Backup("#1".into()));
+        let words = |words: &[&str]| ClientCommand::parse_words(&Vec::from_iter(words.iter().map(|it| it.to_string())));
+        assert_eq!(words(&["backup", "a #1"]), Ok(Some(ClientCommand::Backup("a #1".into()))));
+        assert!(words(&["scan", "#a"]).is_err());
+    }
+
+    #[test]
+    fn the_name_of_a_backup_may_have_quotes() {
+        for line in ["backup my file", "backup 'my file'", "backup \"my file\"", "backup r'my file'"] {
+            assert_eq!(parse(line), ClientCommand::Backup("my file".into()), "{line}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_or_unfinished_line_is_refused_with_its_cause() {
+        for (line, cause) in [
+            ("backup ~/monday", "only expanded by a shell"),
+            ("backup '~/monday'", "only expanded by a shell"),
+            ("backup ‘monday’", "curly quotes"),
+            (r"backup 'D:\backups'", "control character"),
+            ("user add ann ‘secret’", "curly quotes"),
+            ("user password ann “two words”", "curly quotes"),
+            ("role add „admins“", "curly quotes"),
+            ("auth login ‘ann’ secret", "curly quotes"),
+            ("lock ‘job’ -- true", "curly quotes"),
+            ("put 1 [‘a’]", "curly quotes"),
+            ("put 1 1 --ttl 5M", "minutes or months"),
+            ("lease grant 5M", "minutes or months"),
+            ("put 1 {", "one line"),
+            ("put 1 [1,  # the first", "one line"),
+            ("put 1 '''first", "one line"),
+            (r"user add ann \", "one line"),
+        ] {
+            let error = ClientCommand::parse_line(&Line { number: None, bytes: line.into() }).unwrap_err().to_string();
+            assert!(error.contains(cause), "{line}: {error}");
+        }
+        let login = UserCommand::LogIn("o’brien".into(), "‘secret’".into());
+        assert_eq!(parse("auth login o’brien '‘secret’'"), ClientCommand::Users("auth", login));
     }
 }

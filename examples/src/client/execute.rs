@@ -11,7 +11,8 @@ use raft_net_tcp::{ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use crate::client::ClientOutputFormat;
-use crate::client::command::{ClientCommand, UsageError};
+use crate::client::command::{ClientCommand, NAME_CHARS_MAX, UsageError};
+use crate::common::lines::Line;
 use crate::common::signals::interruptible;
 
 mod backup;
@@ -262,9 +263,20 @@ impl CommandOutput {
     /// The output for an invalid line.
     #[must_use]
     pub fn usage_error(line: &str, error: &UsageError) -> Self {
-        let name = line.split_whitespace().next().unwrap_or_default();
+        let name = format!("{:.NAME_CHARS_MAX$}", line.split_whitespace().next().unwrap_or_default());
         let text = error.to_string();
-        Self { note: Some(text.clone()), ..Self::error(name, &text, Exit::Usage) }
+        Self { note: Some(text.clone()), ..Self::error(&name, &text, Exit::Usage) }
+    }
+
+    /// Adds the number of a script's line to an error.
+    pub(crate) fn located(mut self, line: &Line) -> Self {
+        if let Some(number) = line.number
+            && self.exit != Exit::Ok
+        {
+            self.json = merged(self.json, json!({"line": number}));
+            self.note = self.note.map(|note| line.locate(&note));
+        }
+        self
     }
 
     fn ok(name: &str, text: String, fields: Json) -> Self {
@@ -282,7 +294,7 @@ impl CommandOutput {
         Self { raw, ..self }
     }
 
-    fn with_hint(mut self, hint: &str) -> Self {
+    pub(super) fn with_hint(mut self, hint: &str) -> Self {
         self.json = merged(self.json, json!({"hint": hint}));
         self.note = Some(self.note.map_or_else(|| format!("note: {hint}"), |note| format!("{note}\nnote: {hint}")));
         self

@@ -11,6 +11,8 @@ use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::internals::port_of;
 use raft_net_tcp::{Client, ClientOptions, Tls};
 
+use super::values::{CURLY_QUOTES, List, list};
+
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]
 pub struct SharedArgs {
@@ -21,9 +23,9 @@ pub struct SharedArgs {
     ///
     /// A client needs only one address, which can belong to any server or to a load balancer, and can leave out the id.
     /// --endpoints is an alias for this option.
-    #[arg(long, alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = peer)]
+    #[arg(long, alias = "endpoints", value_name = "ID=HOST:PORT", value_parser = list(peer))]
     #[arg(help_heading = "Cluster")]
-    pub peers: Vec<(NodeId, String)>,
+    peers: Vec<List<(NodeId, String)>>,
     /// Initial number of servers in the cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
     #[arg(help_heading = "Cluster")]
@@ -75,6 +77,14 @@ impl UserArgs {
             result => result.map(Some),
         }
     }
+
+    /// Returns the likely cause of a failed login. These characters aren't refused, because a password may have them.
+    pub(crate) fn login_hint(&self) -> Option<&'static str> {
+        let (name, password) = self.user.as_ref()?;
+        let is_suspect = |c: char| c.is_whitespace() || matches!(c, '\'' | '"') || CURLY_QUOTES.contains(&c);
+        let has_suspect_end = [name, password].iter().any(|text| text.trim_matches(is_suspect) != *text);
+        has_suspect_end.then_some("the quotes, spaces or line ending in --user count as part of the name or password")
+    }
 }
 
 fn name_and_password(text: &str) -> Result<(String, String), &'static str> {
@@ -96,16 +106,18 @@ impl TlsArgs {
 }
 
 fn peer(text: &str) -> Result<(NodeId, String), String> {
-    if text.contains('=') { address_of_server(text) } else { Ok((Client::ANY_SERVER, host_and_port(text.trim())?)) }
+    if text.contains('=') { address_of_server(text) } else { Ok((Client::ANY_SERVER, host_and_port(text)?)) }
 }
 
 fn address_of_server(text: &str) -> Result<(NodeId, String), String> {
-    let (id, address) = text.trim().split_once('=').ok_or("write it as 4=127.0.0.1:9004")?;
-    let id: u16 = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| format!("{id} is not a valid server id"))?;
+    let (id, address) = text.split_once('=').ok_or("write it as 4=127.0.0.1:9004")?;
+    let id: u16 =
+        id.trim().parse().ok().filter(|id| *id > 0).ok_or_else(|| format!("{id} is not a valid server id"))?;
     Ok((NodeId(id.into()), host_and_port(address)?))
 }
 
 pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
+    let text = text.trim();
     port_of(text).map(|_| text.into()).map_err(|error| error.to_string())
 }
 
@@ -120,37 +132,44 @@ pub(crate) fn etcd_port(text: &str) -> Result<u16, String> {
 pub const CLIENT_MAX: u16 = 999;
 
 impl SharedArgs {
+    /// The servers in all occurrences of `--peers`.
+    #[must_use]
+    pub fn peers(&self) -> Vec<(NodeId, String)> {
+        self.peers.concat()
+    }
+
     /// The listed servers.
     #[must_use]
     pub fn members(&self) -> Vec<NodeId> {
         if self.peers.is_empty() {
             return (1..=u32::from(self.servers)).map(NodeId).collect();
         }
-        self.peers.iter().map(|(id, _)| *id).collect()
+        self.peers().iter().map(|(id, _)| *id).collect()
     }
 
     /// Only a client can do without the ids of the servers.
     pub(crate) fn check_ids(&self) -> Result<(), String> {
-        let without_id = self.peers.iter().find(|(id, _)| *id == Client::ANY_SERVER);
+        let without_id = self.peers().into_iter().find(|(id, _)| *id == Client::ANY_SERVER);
         without_id
             .map_or(Ok(()), |(_, address)| Err(format!("--peers needs the id of each server: write it as 1={address}")))
     }
 
     /// The addresses of the listed servers. Fails if a port would be above 65535.
     pub fn addresses(&self) -> Result<Vec<(NodeId, String)>, String> {
+        let peers = self.peers();
         let mut seen = BTreeSet::new();
-        if let Some((id, _)) = self.peers.iter().find(|(id, _)| *id != Client::ANY_SERVER && !seen.insert(id)) {
+        if let Some((id, _)) = peers.iter().find(|(id, _)| *id != Client::ANY_SERVER && !seen.insert(id)) {
             return Err(format!("--peers has server {id} twice"));
         }
         let ids: BTreeSet<NodeId> = self.members().into_iter().filter(|id| *id != Client::ANY_SERVER).collect();
-        let without_id = self.peers.iter().filter(|(id, _)| *id == Client::ANY_SERVER).cloned();
+        let without_id = peers.iter().filter(|(id, _)| *id == Client::ANY_SERVER).cloned();
         without_id.map(Ok).chain(ids.into_iter().map(|id| Ok((id, self.address(id)?)))).collect()
     }
 
     /// The address of a server. Fails if the port would be above 65535.
     pub fn address(&self, id: NodeId) -> Result<String, String> {
-        if let Some((_, address)) = self.peers.iter().find(|(known, _)| *known == id) {
-            return Ok(address.clone());
+        if let Some((_, address)) = self.peers().into_iter().find(|(known, _)| *known == id) {
+            return Ok(address);
         }
         if !self.peers.is_empty() {
             return Err(format!("--peers has no server {id}: also give its address with --advertise HOST:PORT"));

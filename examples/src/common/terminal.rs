@@ -1,7 +1,7 @@
 //! Input and output of the programs.
 
 use std::collections::VecDeque;
-use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
 use super::escape::without_controls;
+use super::lines::{Line, Lines};
 use super::{signals, system};
 use crate::client::execute::CommandSource;
 
@@ -31,7 +32,7 @@ pub enum CommandInput {
         pasted: VecDeque<String>,
     },
     /// A pipe or a file: a script with one command per line.
-    Script(std::io::Split<std::io::StdinLock<'static>>),
+    Script(Lines<std::io::StdinLock<'static>>),
 }
 
 /// Completes the first word of a line to one of these commands.
@@ -42,7 +43,7 @@ impl CommandInput {
     pub fn open(prompt: &str, commands: Vec<&'static str>) -> Result<Self, String> {
         let stdin = std::io::stdin();
         if !stdin.is_terminal() {
-            return Ok(Self::Script(stdin.lock().split(b'\n')));
+            return Ok(Self::Script(Lines::new(stdin.lock())));
         }
         signals::enter_prompt();
         let mut editor = Editor::new().map_err(|error| format!("cannot use the terminal: {error}"))?;
@@ -62,13 +63,11 @@ impl CommandInput {
         if self.is_terminal() { CommandSource::Prompt } else { CommandSource::Script }
     }
 
-    /// The next line, which need not be UTF-8; `None` at the end of the input. Ctrl-C discards the line being typed.
-    pub fn next_line(&mut self) -> Result<Option<Vec<u8>>, String> {
+    /// The next line; `None` at the end of the input. Ctrl-C discards the line being typed.
+    pub fn next_line(&mut self) -> Result<Option<Line>, String> {
         match self {
             Self::Script(lines) => {
-                let line = lines.next().transpose().map_err(|error| format!("cannot read standard input: {error}"))?;
-                // PowerShell may begin a script with a byte order mark.
-                Ok(line.map(|line| line.strip_prefix("\u{feff}".as_bytes()).map(Vec::from).unwrap_or(line)))
+                lines.next().transpose().map_err(|error| format!("cannot read standard input: {error}"))
             }
             Self::Terminal { editor, prompt, pasted } => loop {
                 // Ctrl-C during a command also discards the commands that were pasted with it.
@@ -77,7 +76,7 @@ impl CommandInput {
                     pasted.clear();
                 }
                 if let Some(line) = pasted.pop_front() {
-                    return Ok(Some(line.into_bytes()));
+                    return Ok(Some(Line { number: None, bytes: line.into_bytes() }));
                 }
                 if !wait_for_foreground() {
                     return Ok(None);

@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Write as _};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use raft_net_tcp::internals::port_of;
 use raft_net_tcp::port::CertificateOwner;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -13,6 +14,7 @@ use rcgen::{
 use crate::common::options::{CLIENT_MAX, SharedArgs};
 use crate::common::system;
 use crate::common::terminal::{print_error, print_line};
+use crate::common::values::{List, list};
 
 /// Create a CA and issue server, operator and client certificates
 ///
@@ -31,8 +33,8 @@ pub struct CertsArgs {
     ///
     /// Only Redis and etcd clients check these names. To add one to an existing certificate, delete the certificate's
     /// .pem file first.
-    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
-    hosts: Vec<String>,
+    #[arg(long, value_name = "HOST", value_parser = list(parse_host))]
+    hosts: Vec<List<String>>,
 }
 
 const AFTER_HELP: &str = "\
@@ -50,7 +52,7 @@ pub fn run(args: &CertsArgs) -> Result<(), String> {
         // Redis and etcd clients check that the certificate is valid for the host to which they connect.
         let host = parse_host(address.rsplit_once(':').map_or("", |(host, _)| host))?;
         let mut hosts = vec![host.as_str(), "localhost", "127.0.0.1", "::1"];
-        hosts.extend(args.hosts.iter().map(String::as_str));
+        hosts.extend(args.hosts.iter().flatten().map(String::as_str));
         certificate(dir, &issuer, &format!("server-{id}"), &hosts)?;
     }
     certificate(dir, &issuer, "operator", &[])?;
@@ -69,6 +71,13 @@ fn parse_host(text: &str) -> Result<String, String> {
     let has_port = host.parse::<IpAddr>().is_err() && host.contains(':') && !text.ends_with(']');
     if has_port {
         return Err(format!("{text} is not a host: leave out the scheme and the port"));
+    }
+    // A certificate would take any text as a name, but no client could connect to it.
+    let is_host = host.parse::<IpAddr>().is_ok() || port_of(&format!("{}:0", text.trim_start_matches("*."))).is_ok();
+    if !is_host {
+        return Err(format!(
+            "{text:?} is not a hostname or an IP address: separate the hosts with commas, without quotes"
+        ));
     }
     Ok(host.to_owned())
 }
@@ -108,7 +117,9 @@ fn certificate(dir: &Path, issuer: &Issuer<'_, KeyPair>, owner: &str, hosts: &[&
 
 fn load_or_create_key(path: &Path) -> Result<KeyPair, String> {
     match std::fs::read_to_string(path) {
-        Ok(pem) => KeyPair::from_pem(&pem).map_err(|error| format!("{}: {error}", path.display())),
+        Ok(pem) => KeyPair::from_pem(&pem).map_err(|error| {
+            format!("{}: expected an unencrypted PKCS #8 key, saved as PEM in UTF-8 ({error})", path.display())
+        }),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let key = KeyPair::generate().map_err(failed)?;
             write(path, &key.serialize_pem())?;

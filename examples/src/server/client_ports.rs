@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use raft_net_tcp::internals::port_of;
 use raft_net_tcp::port::{PortSecurity, PortTls};
 
+use crate::common::values::{List, list};
+
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClientPortArgs {
     /// IP address for the Redis and etcd ports to listen on, such as 0.0.0.0 [default: the same as for --listen]
@@ -31,9 +33,9 @@ pub(crate) struct ClientPortArgs {
     /// URLs that etcd clients use to reach this server, as shown by `member list`
     ///
     /// By default, the URL combines the --client-listen address or this server's own host with --etcd-port.
-    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = url)]
+    #[arg(long, value_name = "URL", value_parser = list(url))]
     #[arg(help_heading = "Redis and etcd", hide_short_help = true)]
-    pub(super) etcd_advertise: Vec<String>,
+    pub(super) etcd_advertise: Vec<List<String>>,
 }
 
 impl ClientPortArgs {

@@ -1,17 +1,19 @@
 //! Executes the commands that a server reads from its standard input.
 
 use std::error::Error;
-use std::io::{BufRead as _, IsTerminal as _, stdin};
+use std::io::{ErrorKind, IsTerminal as _, stdin};
 
 use raft_core::status::MemberStatus;
 use raft_core::{NodeId, Payload};
 use raft_net_tcp::Link;
 use raft_net_tcp::internals::{ServerView, port_of};
+use tracing::warn;
 
 use super::{Server, ServerArgs};
 use crate::client::command::unknown_command;
 use crate::client::execute::{member_address, status_text};
 use crate::common::block_text::{self, request};
+use crate::common::lines::{self, Line, Lines};
 use crate::common::options::CLIENT_MAX;
 use crate::common::system;
 use crate::common::terminal::{is_in_background, print_line, wait_for_foreground};
@@ -46,14 +48,19 @@ pub(super) fn read(args: &ServerArgs, server: &Server) {
     let had_terminal = stdin().is_terminal();
     // Ctrl-Z and `bg` can move the server to the background during a read.
     system::fail_background_reads();
-    let mut lines = stdin().lock().split(b'\n');
+    let mut lines = Lines::new(stdin().lock());
     loop {
         // A server in the background outlives its terminal.
         if !wait_for_foreground() {
             return;
         }
         let line = match lines.next() {
+            Some(Ok(line)) if had_terminal => Line { number: None, ..line },
             Some(Ok(line)) => line,
+            Some(Err(error)) if error.kind() == ErrorKind::InvalidData => {
+                warn!("no longer reading commands from standard input, because {error}");
+                break;
+            }
             Some(Err(_)) if is_in_background() => continue,
             Some(Err(_)) | None => break,
         };
@@ -70,32 +77,33 @@ pub(super) fn read_from_demo(args: &ServerArgs, server: &Server) {
     let (sender, lines) = std::sync::mpsc::channel();
     // The input ends with the demo. A thread of its own notices that even while a command waits.
     std::thread::spawn(move || {
-        let _ = stdin().lock().split(b'\n').map_while(Result::ok).try_for_each(|line| sender.send(line));
+        let _ = Lines::new(stdin().lock()).map_while(Result::ok).try_for_each(|line| sender.send(line));
         system::kill_this_process();
     });
     let Ok(runtime) = crate::runtime() else { return };
     for line in lines {
         // `exit` must also end a start that waits for a repair.
-        if line != b"exit" {
+        if line.bytes != b"exit" {
             // The command reports an error of the start.
             let _ = runtime.block_on(server.raft.started());
         }
-        runtime.block_on(execute(args, server, &line));
+        // The demo has its own line numbers.
+        runtime.block_on(execute(args, server, &Line { number: None, ..line }));
         print_line("");
     }
 }
 
 /// Executes one command, and prints its output or its error.
-async fn execute(args: &ServerArgs, server: &Server, line: &[u8]) {
-    let output = run_line(args, server, &String::from_utf8_lossy(line)).await;
-    let output = output.unwrap_or_else(|error| error.to_string());
+async fn execute(args: &ServerArgs, server: &Server, line: &Line) {
+    let output = run_line(args, server, line).await;
+    let output = output.unwrap_or_else(|error| line.locate(&error.to_string()));
     if !output.is_empty() {
         print_line(&output);
     }
 }
 
-async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
-    Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
+async fn run_line(args: &ServerArgs, server: &Server, line: &Line) -> Output {
+    Ok(match lines::words(line.text()?)[..] {
         [] => String::new(),
         // As in a crash, the server cannot flush anything or transfer leadership.
         ["failProcess"] => system::kill_this_process(),
@@ -104,7 +112,7 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
             change_link(args, server, port, command == "failLink").await?
         }
         [command @ ("failLink" | "fixLink"), ..] => {
-            format!("usage: {command} <port>; print serverList shows the ports")
+            return Err(format!("usage: {command} <port>; print serverList shows the ports").into());
         }
         ["print", "blockchain" | "bc"] => blockchain::print(server, args.is_in_demo).await?,
         ["print", "kvstore" | "kv"] => {
@@ -115,14 +123,14 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
         ["print", "requestQueue" | "rq"] => server.raft.inbox().inspect(|server| request_queue(server)).await?,
         ["print", "brokenLinks" | "bl"] => lines_or(server.status().await?.cut, "this server has cut no link"),
         ["print", "serverList" | "sl"] => lines_or(server.status().await?.members.iter().map(member_address), ""),
-        ["print", ..] => PRINT_USAGE.into(),
+        ["print", ..] => return Err(PRINT_USAGE.into()),
         ["status"] => status_text(&server.status().await?),
         ["exit" | "quit"] => server.raft.shutdown().await.map(|()| String::new())?,
         ["help", ..] => HELP.into(),
         [command @ ("failProcess" | "status" | "exit" | "quit"), ..] => {
-            format!("{command} takes no arguments here: it concerns this server")
+            return Err(format!("{command} takes no arguments here: it concerns this server").into());
         }
-        [other, ..] => unknown_command(other).to_string(),
+        [other, ..] => return Err(unknown_command(other).into()),
     })
 }
 
@@ -132,9 +140,9 @@ async fn change_link(args: &ServerArgs, server: &Server, port: u16, cut: bool) -
         let servers = ports(args.shared.base_port, args.shared.servers);
         let clients = ports(args.client_base_port, CLIENT_MAX);
         let id = args.id;
-        return Ok(format!(
-            "no link for port {port}: this is server {id}; servers have ports {servers}, clients {clients}"
-        ));
+        let error =
+            format!("no link for port {port}: this is server {id}; servers have ports {servers}, clients {clients}");
+        return Err(error.into());
     };
     let state = match (cut, if cut { server.tcp.cut(link) } else { server.tcp.restore(link) }) {
         (true, true) => "cut",
@@ -150,10 +158,10 @@ async fn change_link(args: &ServerArgs, server: &Server, port: u16, cut: bool) -
 
 /// Several servers of `--peers` may have the same port, on different machines. No link is meant then.
 fn link_of_port(args: &ServerArgs, members: &[MemberStatus], port: u16) -> Option<Link> {
-    let others = args.shared.peers.iter().filter(|(id, _)| id.0 != u32::from(args.id));
+    let others = args.shared.peers().into_iter().filter(|(id, _)| id.0 != u32::from(args.id));
     let mut named = others.filter(|(_, address)| port_of(address).is_ok_and(|its| its == port));
     if let (Some((id, _)), None) = (named.next(), named.next()) {
-        return Some(Link::Server(*id));
+        return Some(Link::Server(id));
     }
     let is_server = |id: u16| {
         let is_member = members.iter().any(|member| member.id.0 == u32::from(id));

@@ -13,6 +13,7 @@ use raft_typed::session::{SessionLimits, Sessions};
 
 use super::{ADD_OTHERS, KvStore, ServerArgs, explain};
 use crate::common::terminal::print_line;
+use crate::common::values::check_not_pipe;
 
 pub(super) async fn run(
     args: &ServerArgs,
@@ -33,6 +34,7 @@ pub(super) async fn run(
             "--restore would write to {guess}: set data-dir to the absolute path that the server uses"
         ));
     }
+    check_not_pipe(path).map_err(|error| format!("--restore: {error}"))?;
     options.check_restore().map_err(explained)?;
     let restored = match read_etcd_snapshot(path, options.raft.limits.max_state_bytes) {
         Ok(machine) => {

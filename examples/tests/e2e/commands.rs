@@ -75,7 +75,7 @@ fn a_line_that_is_not_utf8_fails_and_the_script_continues() {
     assert_eq!((&lines[1]["command"], &lines[1]["ok"]), (&json!("put"), &json!(false)));
     assert!(lines[1]["error"].as_str().unwrap().contains("not UTF-8"), "{}", lines[1]);
     assert_eq!(lines[2]["result"], "1");
-    assert!(cluster.server(1).console(b"\xff", |_| true)[0].starts_with("unknown command"));
+    assert!(cluster.server(1).console(b"\xff", |_| true)[0].starts_with("line 1: this line is not UTF-8"));
     assert_eq!(
         cluster.server(1).console("print bl", |_| true),
         ["this server has cut no link"],
@@ -178,12 +178,18 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     for command in ["print serverList", "print sl"] {
         assert_eq!(cluster.server(leader).console(command, |line| line.starts_with("server 3")).len(), 3);
     }
-    assert_eq!(run("failLink"), "usage: failLink <port>; print serverList shows the ports");
-    assert_eq!(run("get 'a'"), "get is a client's command: type it in the terminal of a client");
-    assert_eq!(run("faillink 1"), "unknown command: faillink; did you mean failLink?");
-    assert_eq!(["failLink here", "fixLink 70000"].map(run), ["here is not a port", "70000 is not a port"]);
-    assert!(run("print everything").starts_with("usage: print blockchain|bc"));
-    assert_eq!(run("frobnicate"), "unknown command: frobnicate; type help for a list of commands");
+    // The commands come from a pipe, so each error has the number of its line.
+    for (command, error) in [
+        ("failLink", "line 14: usage: failLink <port>; print serverList shows the ports"),
+        ("get 'a'", "line 15: get is a client's command: type it in the terminal of a client"),
+        ("faillink 1", "line 16: unknown command: faillink; did you mean failLink?"),
+        ("failLink here", "line 17: here is not a port"),
+        ("fixLink 70000  # a comment", "line 18: 70000 is not a port"),
+        ("frobnicate", "line 19: unknown command: frobnicate; type help for a list of commands"),
+    ] {
+        assert_eq!(run(command), error);
+    }
+    assert!(run("print everything").starts_with("line 20: usage: print blockchain|bc"));
     let other = leader % 3 + 1;
     let port = cluster.base_port + other;
     assert_eq!(run(&format!("failLink {port}")), format!("the link to server {other} is cut"));

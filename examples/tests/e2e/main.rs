@@ -28,6 +28,7 @@ mod failures;
 mod founding;
 mod hosts;
 mod init;
+mod input;
 mod kills;
 mod kv_client;
 mod leases;

@@ -2,21 +2,30 @@
 
 use std::time::Duration;
 
-use raft_kv::literal::Literal;
+use raft_kv::literal::{Literal, LiteralErrorKind};
 use raft_kv::store::LeaseId;
 
 use super::UsageError;
+use crate::common::values::{CURLY_QUOTES, time};
 
 pub(super) struct Arguments<'a> {
     /// Begins with no blank.
     rest: &'a str,
     /// For errors.
     usage: &'static str,
+    comments: Comments,
+}
+
+/// Whether `#` starts a comment after a complete command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comments {
+    Allowed,
+    Off,
 }
 
 impl<'a> Arguments<'a> {
-    pub(super) fn new(text: &'a str, usage: &'static str) -> Self {
-        Self { rest: text.trim(), usage }
+    pub(super) fn new(text: &'a str, usage: &'static str, comments: Comments) -> Self {
+        Self { rest: text.trim(), usage, comments }
     }
 
     pub(super) const fn rest(&self) -> &'a str {
@@ -25,7 +34,23 @@ impl<'a> Arguments<'a> {
 
     /// Whether an argument follows that is not an option.
     pub(super) fn has_argument(&self) -> bool {
-        !self.rest.is_empty() && !self.has_option()
+        !self.is_at_end() && !self.has_option()
+    }
+
+    /// Like [`has_argument`](Self::has_argument), where a plain word may follow. Such a word may begin with `#`, so a
+    /// comment needs a blank after that sign here.
+    pub(super) fn has_word(&self) -> bool {
+        let is_hash_word = self.rest.strip_prefix('#').is_some_and(|after| !after.starts_with(char::is_whitespace));
+        is_hash_word || self.has_argument()
+    }
+
+    /// Whether a string or bytes in quotes follow.
+    pub(super) fn has_string(&self) -> bool {
+        self.rest.strip_prefix(['b', 'r']).unwrap_or(self.rest).starts_with(['\'', '"'])
+    }
+
+    fn is_at_end(&self) -> bool {
+        self.rest.is_empty() || (self.comments == Comments::Allowed && is_comment(self.rest))
     }
 
     pub(super) fn has_option(&self) -> bool {
@@ -59,10 +84,40 @@ impl<'a> Arguments<'a> {
         if !self.has_argument() {
             return Err(self.error());
         }
-        let (literal, after) =
-            Literal::parse_prefix(self.rest).map_err(|cause| UsageError::Literal { cause, usage: self.usage })?;
+        let (literal, after) = Literal::parse_prefix(self.rest).map_err(|cause| match cause.kind {
+            LiteralErrorKind::Found { found, .. } if CURLY_QUOTES.contains(&found) => curly_quotes(),
+            _ => UsageError::Literal { cause, usage: self.usage },
+        })?;
         self.rest = after.trim_start();
         Ok(literal)
+    }
+
+    /// The content of a string or of bytes.
+    pub(super) fn string(&mut self) -> Result<Vec<u8>, UsageError> {
+        match self.literal()? {
+            Literal::Str(text) => Ok(text.into_bytes()),
+            Literal::Bytes(bytes) => Ok(bytes),
+            _ => Err(self.error()),
+        }
+    }
+
+    /// A name or a password without quotes.
+    pub(super) fn name(&mut self) -> Result<&'a str, UsageError> {
+        if !self.has_word() {
+            return Err(self.error());
+        }
+        let word = self.word();
+        if word.starts_with(CURLY_QUOTES) || word.ends_with(CURLY_QUOTES) { Err(curly_quotes()) } else { Ok(word) }
+    }
+
+    /// All remaining words, up to a comment.
+    pub(super) fn phrase(&mut self) -> &'a str {
+        if self.is_at_end() && !self.has_word() {
+            return "";
+        }
+        let (phrase, comment) = self.rest.split_at(self.comments.strip(self.rest).len());
+        self.rest = comment;
+        phrase.trim_end()
     }
 
     /// The text up to the next blank or semicolon.
@@ -82,7 +137,13 @@ impl<'a> Arguments<'a> {
     }
 
     pub(super) fn time(&mut self) -> Result<Duration, UsageError> {
-        self.parsed("a time, such as 30s or 5min", |word| time(word).ok().filter(|time| !time.is_zero()))
+        let word = self.word();
+        match time(word) {
+            Ok(time) if !time.is_zero() => Ok(time),
+            _ if word.is_empty() => Err(self.error_with("expected a time, such as 30s or 5min")),
+            Ok(_) => Err(self.error_with(format!("{word} is not a time, such as 30s or 5min"))),
+            Err(cause) => Err(self.error_with(format!("{word} is not a time, such as 30s or 5min: {cause}"))),
+        }
     }
 
     pub(super) fn lease(&mut self) -> Result<LeaseId, UsageError> {
@@ -107,7 +168,7 @@ impl<'a> Arguments<'a> {
                 "{option} is not possible here; the command `help all` lists the options"
             )));
         }
-        if self.rest.is_empty() { Ok(()) } else { Err(self.error()) }
+        if self.is_at_end() { Ok(()) } else { Err(self.error()) }
     }
 
     pub(super) fn error(&self) -> UsageError {
@@ -119,7 +180,26 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// A time such as `500ms`. Without a unit: seconds.
-pub(crate) fn time(text: &str) -> Result<Duration, humantime::DurationError> {
-    text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text))
+impl Comments {
+    /// Returns the text before its comment. That begins with the first word that begins with `#`.
+    pub(super) fn strip(self, text: &str) -> &str {
+        // A comment can only be in the last line.
+        let last_line = text.rfind(['\n', '\r']).unwrap_or(0);
+        let mut splits = text.match_indices('#').filter(|(at, _)| *at >= last_line).map(|(at, _)| text.split_at(at).0);
+        match self {
+            Self::Allowed => splits.find(|before| before.ends_with(char::is_whitespace)).unwrap_or(text),
+            Self::Off => text,
+        }
+    }
+}
+
+/// Whether all of the text is one comment. An argument of a program may have further lines, which it must not hide.
+pub(super) fn is_comment(text: &str) -> bool {
+    text.starts_with('#') && !text.contains(['\n', '\r'])
+}
+
+fn curly_quotes() -> UsageError {
+    UsageError::Syntax(
+        "curly quotes don't quote anything: replace them with ' or \". To keep them, put ' around them".into(),
+    )
 }

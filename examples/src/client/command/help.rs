@@ -85,9 +85,12 @@ pub(crate) fn unknown_command(word: &str) -> UsageError {
             format!("{name} is a server's command: type it in the terminal of a server")
         }
         Some(name) => format!("{name} is a client's command: type it in the terminal of a client"),
-        None => format!("unknown command: {word}; type help for a list of commands"),
+        None => format!("unknown command: {word:.NAME_CHARS_MAX$}; type help for a list of commands"),
     })
 }
+
+/// An error repeats only this much of an unknown command, which may be a whole file without a line end.
+pub(crate) const NAME_CHARS_MAX: usize = 60;
 
 const SERVER_NAMES: [&str; 4] = ["failProcess", "failLink", "fixLink", "print"];
 

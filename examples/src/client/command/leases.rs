@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use raft_kv::literal::Literal;
 use raft_kv::store::LeaseId;
 
 use super::arguments::Arguments;
@@ -53,12 +52,7 @@ pub(super) fn lease(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usag
 
 /// The name is a word, a string or bytes. The rest of the line is a command for the shell.
 pub(super) fn lock(mut arguments: Arguments<'_>) -> Result<LockCommand, UsageError> {
-    let is_quoted = arguments.rest().strip_prefix('b').unwrap_or(arguments.rest()).starts_with(['\'', '"']);
-    let name = match is_quoted.then(|| arguments.literal()).transpose()? {
-        Some(Literal::Str(name)) => name.into_bytes(),
-        Some(Literal::Bytes(name)) => name,
-        _ => arguments.word().into(),
-    };
+    let name = if arguments.has_string() { arguments.string()? } else { arguments.name()?.into() };
     let ttl = arguments.option("--ttl", Arguments::time)?.unwrap_or(LOCK_TTL_DEFAULT);
     if ttl < LOCK_TTL_MIN {
         return Err(UsageError::Syntax(format!(

@@ -10,7 +10,7 @@
 //! ```
 
 use raft_kv::literal::Literal;
-use raft_kv::store::{Comparison, Condition, Field, KvQuery, Operation, Value};
+use raft_kv::store::{Comparison, Condition, Field, KvQuery, Operation, TRANSACTION_OPERATIONS_MAX, Value};
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError, keys};
@@ -20,24 +20,31 @@ pub(super) const USAGE: &str = "txn [if <conditions> then] <commands> [else <com
 pub(super) fn transaction(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
     let mut conditions = Vec::new();
     if arguments.eat("if") {
-        conditions = separated(arguments, "and", condition)?;
+        conditions = separated(arguments, "and", condition, usize::MAX)?;
         if !arguments.eat("then") {
             return Err(arguments.error_with("expected `and` or `then` after a condition"));
         }
     }
-    let then = separated(arguments, ";", operation)?;
+    let then = separated(arguments, ";", operation, TRANSACTION_OPERATIONS_MAX)?;
     let has_else = !conditions.is_empty() && arguments.eat("else");
-    let otherwise = if has_else { separated(arguments, ";", operation)? } else { Vec::new() };
+    let room = TRANSACTION_OPERATIONS_MAX - then.len();
+    let otherwise = if has_else { separated(arguments, ";", operation, room)? } else { Vec::new() };
     Ok(ClientCommand::Transaction { conditions, then, otherwise })
 }
 
+/// Reads one or more items. Stops at the first one that exceeds `room`, so that a long line needs little memory.
 fn separated<T>(
     arguments: &mut Arguments<'_>,
     separator: &str,
     item: fn(&mut Arguments<'_>) -> Result<T, UsageError>,
+    room: usize,
 ) -> Result<Vec<T>, UsageError> {
-    let mut items = vec![item(arguments)?];
-    while arguments.eat(separator) {
+    let mut items = Vec::new();
+    while items.is_empty() || arguments.eat(separator) {
+        if items.len() == room {
+            let problem = format!("the transaction has too many operations: the limit is {TRANSACTION_OPERATIONS_MAX}");
+            return Err(UsageError::Syntax(problem));
+        }
         items.push(item(arguments)?);
     }
     Ok(items)

@@ -52,7 +52,7 @@ pub(super) fn user(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
                 "add" if user.contains(':') && !is_quoted => {
                     return Err(arguments.error_with("put a space before the password, or quote a name with a colon"));
                 }
-                "add" if !arguments.has_argument() => UserChange::AddUser { user, password: None },
+                "add" if !arguments.has_word() => UserChange::AddUser { user, password: None },
                 "add" => UserChange::AddUser { user, password: Some(password(arguments)?) },
                 "password" => UserChange::SetPassword { user, password: Some(password(arguments)?) },
                 "delete" => UserChange::DeleteUser { user },
@@ -87,7 +87,7 @@ pub(super) fn role(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
 fn text(arguments: &mut Arguments<'_>) -> Result<String, UsageError> {
     match arguments.rest().starts_with(QUOTES).then(|| arguments.literal()).transpose()? {
         Some(Literal::Str(text)) => Ok(text),
-        None if arguments.has_argument() => Ok(arguments.word().into()),
+        None => arguments.name().map(String::from),
         _ => Err(arguments.error()),
     }
 }
