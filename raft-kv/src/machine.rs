@@ -182,7 +182,8 @@ impl StateMachine for KvMachine {
         // The reply must be the same on every server. So it omits the decoder's message, which may differ between
         // versions of this program.
         let Ok(operations) = codec::decode::<Operations<&[u8]>>(command) else { return malformed("not a command") };
-        if let Some(what) = operations.size_error() {
+        let is_version_1 = self.store.tombstones.is_none();
+        if let Some(what) = if is_version_1 { operations.size_error_in_version_1() } else { operations.size_error() } {
             return malformed(what);
         }
         if let Err(denial) = self.check_operations(&caller, &operations) {

@@ -112,3 +112,20 @@ fn a_failed_login_points_out_quotes_in_the_password() {
     cluster.script(1, &[], "user add root secret\nuser grant root root\nauth enable\n").code(0);
     shell(&cluster, "client --user root:‘secret’ get 1").code(1).logs("count as part of the name or password");
 }
+
+#[test]
+fn a_transaction_may_have_exactly_as_many_operations_as_the_limit() {
+    let cluster = Cluster::storing(1, "'guard'", "1");
+    let puts = |count| Vec::from_iter((0..count).map(|key| format!("put {key} 0"))).join("; ");
+    // A comparison with a number needs a second check.
+    for start in ["txn", "txn if 'guard' == 1 then"] {
+        let applied = cluster.script(1, &[], &format!("{start} {}", puts(4096))).ok();
+        assert_eq!(applied["result"].as_array().unwrap().len(), 4096);
+    }
+    for line in [format!("txn {}", puts(4097)), format!("txn if exists 1 then {} else get 1", puts(4096))] {
+        assert_eq!(
+            cluster.script(1, &[], &line).code(2).error(),
+            "the transaction has too many operations: the limit is 4096"
+        );
+    }
+}

@@ -17,6 +17,9 @@ pub const TEXT_BYTES_MAX: usize = 3 << 19;
 pub const VALUE_BYTES_MAX: usize = TEXT_BYTES_MAX + 4;
 
 /// The maximum number of operations in a transaction.
+///
+/// From version 2 of the store on, up to two [checks](Operation::If) at the start and a read of the
+/// [status](KvQuery::Status) at the end don't count, because clients add them to the operations of their users.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 4096;
 
 /// The maximum size of a transaction: 2 MiB.
@@ -31,6 +34,8 @@ pub const PAGE_ITEMS_MAX: u32 = 4096;
 /// The maximum size of the values in the replies to several queries: 1 MiB.
 pub const READ_BYTES_MAX: usize = 1 << 20;
 
+const TOO_MANY_OPERATIONS: &str = "the transaction has too many operations: the limit is 4096";
+
 impl<B: AsRef<[u8]>> Operations<B> {
     /// Returns an error message if the command is too large.
     #[must_use]
@@ -39,8 +44,8 @@ impl<B: AsRef<[u8]>> Operations<B> {
         if let [single] = &self[..] {
             return single.size_error();
         }
-        if self.len() > TRANSACTION_OPERATIONS_MAX {
-            return Some("the transaction has too many operations: the limit is 4096");
+        if self.counted_len() > TRANSACTION_OPERATIONS_MAX {
+            return Some(TOO_MANY_OPERATIONS);
         }
         if self.iter().map(Operation::bytes).fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
             return Some("the transaction is too large: the limit is 2 MiB");
@@ -53,9 +58,21 @@ impl<B: AsRef<[u8]>> Operations<B> {
         self.iter().find_map(Operation::size_error)
     }
 
+    /// Like [`size_error`](Self::size_error), for version 1 of the store, in which every operation counts.
+    pub(crate) fn size_error_in_version_1(&self) -> Option<&'static str> {
+        if self.len() > TRANSACTION_OPERATIONS_MAX { Some(TOO_MANY_OPERATIONS) } else { self.size_error() }
+    }
+
     /// The single keys that the command may write.
     pub fn keys(&self) -> impl Iterator<Item = &Key<B>> {
         self.iter().filter_map(Operation::key)
+    }
+
+    /// The number of operations that count towards [`TRANSACTION_OPERATIONS_MAX`].
+    fn counted_len(&self) -> usize {
+        let checks = self.iter().take(2).take_while(|operation| matches!(operation, Operation::If { .. })).count();
+        let reads_status = matches!(self.last(), Some(Operation::Read { query, .. }) if **query == KvQuery::Status);
+        self.len() - checks - usize::from(reads_status)
     }
 }
 

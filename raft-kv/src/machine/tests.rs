@@ -790,6 +790,25 @@ fn c1_a_transaction_is_applied_once() {
 }
 
 #[test]
+fn the_checks_and_the_status_around_a_transaction_only_count_in_version_1() {
+    let (mut run, session) = Run::with_session();
+    let is_accepted = |run: &mut Run, puts, checks| {
+        let mut operations = vec![put("'k'", "1"); puts];
+        for _ in 0..checks {
+            operations = Operation::branch(Vec::new(), operations, Vec::new());
+        }
+        operations.push(Operation::read(KvQuery::Status));
+        !matches!(run.outcomes(session, run.index, operations)[..], [OperationOutcome::Malformed { .. }])
+    };
+    assert!(is_accepted(&mut run, 4093, 2));
+    assert!(!is_accepted(&mut run, 4094, 2));
+    run.machine.migrate(2);
+    assert!(is_accepted(&mut run, 4096, 2));
+    assert!(!is_accepted(&mut run, 4097, 1));
+    assert!(!is_accepted(&mut run, 4096, 3));
+}
+
+#[test]
 fn a_transaction_is_limited_in_number_and_in_size() {
     let (mut run, session) = Run::with_session();
     let value = |bytes| raw_value(vec![7; bytes]);

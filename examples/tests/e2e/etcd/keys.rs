@@ -57,7 +57,7 @@ async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
 
 #[tokio::test]
 async fn p9_a_transaction_has_thousands_of_single_keys_but_only_128_scans() {
-    const LARGEST: usize = 4000;
+    const LARGEST: usize = 4096;
     const SCANS_MAX: usize = 128;
     const TOO_MANY: &str = "InvalidArgument: etcdserver: too many operations in txn request";
     let cluster = EtcdCluster::start(1, &[]);
@@ -74,7 +74,7 @@ async fn p9_a_transaction_has_thousands_of_single_keys_but_only_128_scans() {
     }
     let exists = |n| Compare { key: format!("k{n}").into(), version: 1, ..Default::default() };
     assert!(txn((0..1000).map(exists).collect(), (0..1000).map(write).collect()).await.unwrap().succeeded);
-    assert_eq!(failure(txn(Vec::new(), (0..4096).map(write).collect()).await), TOO_MANY);
+    assert_eq!(failure(txn(Vec::new(), (0..=LARGEST).map(write).collect()).await), TOO_MANY);
 
     let scans = |count| vec![read(prefix("none")); count];
     assert_eq!(txn(Vec::new(), scans(SCANS_MAX)).await.unwrap().responses.len(), SCANS_MAX);

@@ -36,8 +36,8 @@ impl Handler {
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         check_scans(&request, SCANS_MAX)?;
         let mut operations = translate(&request)?;
-        // The command needs room for one more operation, which reads the status.
-        if operations.len() >= TRANSACTION_OPERATIONS_MAX {
+        // The first operation checks the comparisons, and doesn't count.
+        if operations.len() - 1 > TRANSACTION_OPERATIONS_MAX {
             return Err(error::too_many_operations());
         }
         // As in etcd, a branch must not write a key twice, even if it is not taken.
