@@ -15,18 +15,12 @@ use proptest::test_runner::{Config, TestRunner};
 
 use crate::support::{Cluster, Process, free_ports, wait_until};
 
+mod introspection;
+
 #[test]
 #[ignore = "needs redis-server"]
 fn random_commands_get_the_replies_of_redis() {
-    let mut cluster = Cluster::new(1);
-    cluster.redis = true;
-    cluster.start_all();
-    let ports = [cluster.redis_port(1), free_ports(1) + 1];
-    let mut redis = Command::new("redis-server");
-    redis.args(["--bind", "127.0.0.1", "--port", &ports[1].to_string(), "--databases", "1", "--save", ""]);
-    let _redis = Process::start(redis.current_dir(cluster.dir.path()));
-    wait_until("Redis to listen", || TcpStream::connect(("127.0.0.1", ports[1])).is_ok());
-
+    let (_processes, ports) = start_both();
     let cases = std::env::var("PROPTEST_CASES").map_or(100, |cases| cases.parse().unwrap());
     let config = Config { cases, failure_persistence: None, max_shrink_time: 30_000, ..Config::default() };
     let pipelines = vec((0..3_usize, pipeline()), 1..25);
@@ -40,6 +34,19 @@ fn random_commands_get_the_replies_of_redis() {
         ClientPair::new(ports).compare(&state.collect::<Vec<_>>(), &mut times)
     });
     result.unwrap_or_else(|error| panic!("{error}"));
+}
+
+/// Also returns the ports of our server and of Redis.
+fn start_both() -> ((Process, Cluster), [u16; 2]) {
+    let mut cluster = Cluster::new(1);
+    cluster.redis = true;
+    cluster.start_all();
+    let ports = [cluster.redis_port(1), free_ports(1) + 1];
+    let mut redis = Command::new("redis-server");
+    redis.args(["--bind", "127.0.0.1", "--port", &ports[1].to_string(), "--databases", "1", "--save", ""]);
+    let redis = Process::start(redis.current_dir(cluster.dir.path()));
+    wait_until("Redis to listen", || TcpStream::connect(("127.0.0.1", ports[1])).is_ok());
+    ((redis, cluster), ports)
 }
 
 /// A word in angle brackets stands for one of its [`choices`], and `_` for an empty word.
@@ -212,7 +219,7 @@ fn read_reply(connection: &mut BufReader<TcpStream>) -> RespReply {
             connection.read_exact(&mut bytes).unwrap();
             RespReply::Bulk(bytes[..len].escape_ascii().to_string())
         }
-        (kind @ ("*" | "%"), Ok(len)) => {
+        (kind @ ("*" | "%" | "~"), Ok(len)) => {
             let elements = (0..if kind == "%" { 2 * len } else { len }).map(|_| read_reply(connection)).collect();
             RespReply::List(line, elements)
         }

@@ -2,7 +2,7 @@
 //! gives its type, such as `+` for a status, `-` for an error, and `$` for a string with a length.
 //!
 //! A connection uses version 2 of Redis's protocol until the client asks for version 3 with `HELLO 3`. They differ in
-//! how they encode missing values and maps.
+//! how they encode missing values, maps and sets.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -68,6 +68,11 @@ impl ReplyBuffer {
     /// by its value.
     pub(super) fn map(&mut self, len: usize) {
         if self.is_version_3 { self.number(b'%', len) } else { self.array(len.saturating_mul(2)) }
+    }
+
+    /// Appends the header of a set, which is an array in version 2. The caller appends `len` replies.
+    pub(super) fn set(&mut self, len: usize) {
+        self.number(if self.is_version_3 { b'~' } else { b'*' }, len);
     }
 
     /// Appends the unwritten replies of `other`. Keeps the larger allocation, so that a large reply is not in memory

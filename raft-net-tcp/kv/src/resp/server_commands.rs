@@ -10,8 +10,9 @@ use bytes::Bytes;
 use raft_core::status::{Readiness, RoleName, Status};
 
 use super::command::{RedisCommand, check_database};
-use super::command_table::{self, COMMANDS, CommandSpec};
+use super::command_table::CommandSpec;
 use super::glob::Glob;
+use super::introspection;
 use super::reply_buffer::ReplyBuffer;
 use super::transaction::TransactionCommand;
 
@@ -70,7 +71,7 @@ impl ServerCommands {
             ("ping", []) => out.simple("PONG"),
             ("ping" | "echo", [text]) => out.bulk(text),
             ("quit", _) | ("auth", [_] | [_, _]) => out.simple("OK"),
-            ("command", _) => command(arguments, out),
+            ("command", _) => introspection::execute(arguments, out).unwrap_or_else(|error| out.error(&error)),
             ("config", _) => config(arguments, out),
             ("client", _) => self.client(arguments, out),
             ("hello", _) => self.hello(arguments, out).unwrap_or_else(|error| out.error(error)),
@@ -202,29 +203,6 @@ impl ServerInfo {
     }
 }
 
-/// Executes `COMMAND`, which describes the supported commands.
-fn command(arguments: &[Bytes], out: &mut ReplyBuffer) {
-    let rest = arguments.get(1..).unwrap_or_default();
-    match &first_lowercase(arguments)[..] {
-        b"" => {
-            out.array(COMMANDS.len());
-            COMMANDS.iter().for_each(|spec| spec.describe(out));
-        }
-        b"count" => out.integer(COMMANDS.len()),
-        b"info" => {
-            out.array(rest.len());
-            for name in rest {
-                match command_table::find(name) {
-                    Some(spec) => spec.describe(out),
-                    None => out.null(),
-                }
-            }
-        }
-        b"docs" => out.map(0),
-        _ => out.error("ERR unknown COMMAND subcommand: use COUNT, INFO or DOCS"),
-    }
-}
-
 /// Executes `CONFIG GET`, which returns the fixed [`PARAMETERS`] that match a pattern.
 fn config(arguments: &[Bytes], out: &mut ReplyBuffer) {
     let patterns = arguments.get(1..).unwrap_or_default();
@@ -280,6 +258,7 @@ const PARAMETERS: [(&str, &str); 6] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resp::command_table;
 
     fn execute(commands: &mut ServerCommands, line: &str) -> (String, bool) {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
@@ -316,11 +295,6 @@ mod tests {
         assert!(execute(&mut commands, "hello 2 SETNAME you").0.starts_with("*14\r\n$6\r\nserver\r\n"));
         assert_eq!(execute(&mut commands, "client getname").0, "$3\r\nyou\r\n");
         assert!(execute(&mut commands, "hello 3").0.starts_with("%7\r\n$6\r\nserver\r\n"));
-        assert!(
-            execute(&mut commands, "command")
-                .0
-                .starts_with(&format!("*{}\r\n*6\r\n$3\r\nget\r\n:2\r\n", COMMANDS.len()))
-        );
         assert_eq!(execute(&mut commands, "quit"), ("+OK\r\n".into(), true));
     }
 }
