@@ -10,5 +10,7 @@ pub use crate::{
     command::{DataSummary, HistoryLimits, KvCommand, KvReply, Pair},
     machine::import::ImportError,
     users::{caller::Caller, rights::Right, table::Users},
-    watch::{Dispatcher, EventFilter, EventPosition, EventQuery, EventSource, WatchId, WatchRead},
+    watch::{
+        Dispatcher, EventFilter, EventPosition, EventQuery, EventSource, GapProof, ProofOutcome, WatchId, WatchRead,
+    },
 };

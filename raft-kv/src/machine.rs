@@ -18,6 +18,7 @@
 //! | `overdue.rs` | whether a read would show a key after its date |
 //! | `pair_map.rs`, `stored.rs`, `history.rs`, `timers.rs` | the data structures |
 //! | `retention.rs` | the age and the size of the history |
+//! | `tombstones.rs`, `gap_proof.rs` | the proof that a watch which is older than the history has missed nothing |
 //! | `work_limit.rs` | the limit on the work of one request |
 //! | `snapshot.rs` | the format of snapshots |
 //! | `import.rs` | the state in a snapshot of etcd |
@@ -40,6 +41,7 @@ use raft_typed::codec;
 
 mod access;
 mod canonical_key;
+mod gap_proof;
 mod hash_sum;
 mod history;
 pub(crate) mod import;
@@ -55,12 +57,14 @@ mod snapshot;
 mod store;
 mod stored;
 mod timers;
+mod tombstones;
 mod work_limit;
 
 use operations::Execution;
 use snapshot::StateHeader;
 use store::Store;
 use stored::StoredValue;
+use tombstones::Tombstones;
 use work_limit::WorkLimit;
 
 /// A key-value store. Its commands are [`Operations`], and its replies are [`Outcomes`].
@@ -152,6 +156,14 @@ impl KvMachine {
         self.store.status()
     }
 
+    /// Returns whether the store knows all deletions from this revision on, so that a watch from there may continue even
+    /// if the history is shorter. That never holds before a revision that a client has compacted.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn knows_deletions_since(&self, revision: u64) -> bool {
+        self.store.tombstones.as_ref().is_some_and(|tombstones| tombstones.since() <= revision)
+    }
+
     /// Returns the number of leases.
     #[must_use]
     pub fn lease_count(&self) -> usize {
@@ -212,7 +224,8 @@ impl StateMachine for KvMachine {
     fn usage(&self) -> MachineUsage {
         let mut usage = MachineUsage::default();
         usage.size = Some(self.store.size());
-        usage.reclaimable_size = count(self.store.history.bytes());
+        let tombstone_bytes = self.store.tombstones.as_ref().map_or(0, Tombstones::bytes);
+        usage.reclaimable_size = count(self.store.history.bytes() + tombstone_bytes);
         usage.retained_size = count(self.store.pinned.bytes());
         usage.work_done = self.work_done;
         usage
@@ -231,6 +244,12 @@ impl StateMachine for KvMachine {
         Versions { oldest: 1, newest: VERSION }
     }
 
+    fn migrate(&mut self, version: u32) {
+        if version == 2 {
+            self.store.begin_tombstones();
+        }
+    }
+
     fn advance(&mut self, _index: LogIndex, time: LogTime) {
         self.store.advance(time);
     }
@@ -245,11 +264,19 @@ impl StateMachine for KvMachine {
 
     /// Freezes the state, so that another thread can write it. Equal states have equal snapshots.
     fn snapshot(&self) -> FrozenState {
-        let pinned = self.store.pinned.begin_snapshot(self.store.history.end());
-        snapshot::freeze(&self.store, &self.store.history, StateHeader::of(&self.store), self.digest(), pinned)
+        let store = &self.store;
+        let pinned = store.pinned.begin_snapshot(store.history.end());
+        snapshot::freeze(
+            store,
+            &store.history,
+            store.tombstones.as_ref(),
+            StateHeader::of(store),
+            self.digest(),
+            pinned,
+        )
     }
 
-    /// Freezes the state without its history.
+    /// Freezes the state without its history and its tombstones.
     fn backup(&self) -> Option<(Digest, FrozenState)> {
         Some(snapshot::freeze_without_history(&self.store))
     }
@@ -261,11 +288,12 @@ impl StateMachine for KvMachine {
         Ok(())
     }
 
-    /// Hashes the state, for the comparison between servers. The pairs, the leases and the history each maintain a sum
-    /// of hashes, so the cost does not depend on the number of keys.
+    /// Hashes the state, for the comparison between servers. The pairs, the leases, the history and the tombstones
+    /// each maintain a sum of hashes, so the cost does not depend on the number of keys.
     fn digest(&self) -> Digest {
         let store = &self.store;
-        StateHeader::of(store).digest([store.sum.to_bytes(), store.timers.sum(), store.history.sum()])
+        let sums = [store.sum.to_bytes(), store.timers.sum(), store.history.sum()];
+        StateHeader::of(store).digest(sums, store.tombstones.as_ref().map(Tombstones::sum).unwrap_or_default())
     }
 }
 
@@ -288,7 +316,7 @@ fn count(len: usize) -> u64 {
 
 /// The newest version of the commands, replies and snapshots.
 ///
-/// Version 2 stores the servers' client URLs. Activating it also raises the
+/// Version 2 adds the tombstones and the servers' client URLs to the state. Activating it also raises the
 /// [limit on sessions](raft_typed::session::SessionLimits::default), which release 0.4.0 would not do.
 const VERSION: u32 = 2;
 

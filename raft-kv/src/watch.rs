@@ -2,8 +2,9 @@
 //! [`Dispatcher`] does no I/O, so the servers and the simulator run the same one.
 //!
 //! A watch is only a position in the history of the store (its list of recent changes), which is the same on every
-//! server. So it has no gaps and no repeats, also after a snapshot, and a slow one needs no queue. It fails once the
-//! history no longer has its position.
+//! server. So it has no gaps and no repeats, also after a snapshot, and a slow one needs no queue. If the history
+//! no longer has its position, the watch skips the lost revisions if it provably has no events there (`gap.rs`).
+//! Otherwise it fails.
 //!
 //! An *active* watch may have events to read. An *idle* one has read them all:
 //!
@@ -23,8 +24,10 @@ use std::sync::Arc;
 
 use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, StoreError};
 
+mod gap;
 mod range_index;
 
+pub use gap::{GapProof, ProofOutcome};
 use range_index::RangeIndex;
 
 /// The watches of one server. Call [`dispatch`](Self::dispatch) when the store has changed, and [`read`](Self::read)
@@ -57,6 +60,9 @@ pub trait EventSource {
     /// # Errors
     /// The history no longer has the position.
     fn events(&self, query: &EventQuery) -> Result<EventPage, StoreError>;
+
+    /// Does the next slice of the proof for a watch whose position the history no longer has.
+    fn prove(&self, proof: GapProof) -> ProofOutcome;
 }
 
 /// The events of a range of keys, from a position on.
@@ -94,6 +100,7 @@ pub struct WatchRead {
     id: WatchId,
     unread: EventQuery,
     filter: EventFilter,
+    proof: Option<Box<GapProof>>,
     last_page: Option<Arc<(EventQuery, EventPage)>>,
 }
 
@@ -103,6 +110,8 @@ struct Watch {
     /// The query for its next page. The position of an idle watch is only updated when it becomes active.
     unread: EventQuery,
     filter: EventFilter,
+    /// The proof that the next read continues.
+    proof: Option<Box<GapProof>>,
     is_idle: bool,
 }
 
@@ -111,7 +120,7 @@ impl Dispatcher {
     pub fn add(&mut self, unread: EventQuery, filter: EventFilter) -> WatchId {
         self.last_id = self.last_id.saturating_add(1);
         let id = WatchId(self.last_id);
-        self.watches.insert(id, Watch { unread, filter, is_idle: false });
+        self.watches.insert(id, Watch { unread, filter, proof: None, is_idle: false });
         id
     }
 
@@ -128,6 +137,13 @@ impl Dispatcher {
         self.watches.get(&id).is_some_and(|watch| watch.is_idle)
     }
 
+    /// Whether the last read of the watch has ended within a proof. Its position then hasn't moved, and only further
+    /// reads of the same watch make progress.
+    #[must_use]
+    pub fn is_proving(&self, id: WatchId) -> bool {
+        self.watches.get(&id).is_some_and(|watch| watch.proof.is_some())
+    }
+
     /// Reads the next page of changes, and calls `wake` for each watch that becomes active. Returns whether to call it
     /// again.
     pub fn dispatch(&mut self, source: &impl EventSource, mut wake: impl FnMut(WatchId)) -> bool {
@@ -139,7 +155,7 @@ impl Dispatcher {
 
         let changes = EventQuery { keys: KeyRange::ALL, from: self.position, detail: EventDetail::Keys };
         let Ok(page) = source.events(&changes) else {
-            // The changes are lost. Each watch that needs them gets the error from its own read.
+            // The changes are lost. Each watch finds out in its own read whether it has missed any.
             self.wake_all(wake);
             return false;
         };
@@ -167,7 +183,7 @@ impl Dispatcher {
     /// before [`EventPage::next`] have then been returned. Returns `None` if there is no such watch.
     ///
     /// # Errors
-    /// The history no longer has the position of the watch.
+    /// The history no longer has the position of the watch, which may have missed an event.
     pub fn read(&mut self, id: WatchId, source: &impl EventSource, last: u64) -> Result<Option<EventPage>, StoreError> {
         let Some(mut read) = self.begin_read(id) else { return Ok(None) };
         let page = read.page(source, last)?;
@@ -180,8 +196,14 @@ impl Dispatcher {
     /// [`end_read`](Self::end_read).
     pub fn begin_read(&mut self, id: WatchId) -> Option<WatchRead> {
         self.activate(id, self.position.revision);
-        let Watch { unread, filter, .. } = self.watches.get(&id)?;
-        Some(WatchRead { id, unread: unread.clone(), filter: *filter, last_page: self.last_page.clone() })
+        let Watch { unread, filter, proof, .. } = self.watches.get_mut(&id)?;
+        Some(WatchRead {
+            id,
+            unread: unread.clone(),
+            filter: *filter,
+            proof: proof.take(),
+            last_page: self.last_page.clone(),
+        })
     }
 
     /// Moves a watch past the page that it has read.
@@ -189,6 +211,7 @@ impl Dispatcher {
         self.last_page = read.last_page;
         let Some(watch) = self.watches.get_mut(&read.id) else { return };
         watch.unread.from = EventPosition::after(page);
+        watch.proof = read.proof;
         let is_up_to_date = page.next > page.revision;
         if is_up_to_date {
             self.make_idle(read.id, page.revision);
@@ -234,13 +257,19 @@ impl WatchRead {
     /// Returns the page that [`Dispatcher::read`] describes.
     ///
     /// # Errors
-    /// The history no longer has the position of the watch.
+    /// The history no longer has the position of the watch, which may have missed an event.
     pub fn page(&mut self, source: &impl EventSource, last: u64) -> Result<EventPage, StoreError> {
+        // A proof belongs to one position, so it ends if this read finds that position in the history.
+        let proof = self.proof.take();
+
         // The cached page is valid only for the same query at the same revision of the store.
         let mut page = match self.last_page.as_deref() {
             Some((query, page)) if *query == self.unread && page.revision == source.revision() => page.clone(),
             _ => {
-                let page = source.events(&self.unread)?;
+                let page = match source.events(&self.unread) {
+                    Ok(page) => page,
+                    Err(lost) => return self.skip_gap(source, proof).ok_or(lost),
+                };
                 self.last_page = Some(Arc::new((self.unread.clone(), page.clone())));
                 page
             }
@@ -255,6 +284,27 @@ impl WatchRead {
         }
         page.events.retain(|event| event.revision <= last && self.filter.admits(event));
         Ok(page)
+    }
+
+    /// Begins or continues the proof that the watch has no events in the revisions that the history has lost. Returns an
+    /// empty page, which moves the watch once the proof is complete, or `None` if the proof fails.
+    #[cold]
+    fn skip_gap(&mut self, source: &impl EventSource, proof: Option<Box<GapProof>>) -> Option<EventPage> {
+        let proof = proof.map_or_else(|| GapProof::new(&self.unread, self.filter), |proof| *proof);
+        let position = match source.prove(proof) {
+            ProofOutcome::Proven { next } => next.into(),
+            ProofOutcome::Unfinished(rest) => {
+                self.proof = Some(rest.into());
+                self.unread.from
+            }
+            ProofOutcome::Failed => return None,
+        };
+        Some(EventPage {
+            events: Vec::new(),
+            next: position.revision,
+            skip: position.skip,
+            revision: source.revision(),
+        })
     }
 }
 

@@ -39,6 +39,7 @@ mod members;
 mod moves;
 mod narrow_links;
 mod old_copies;
+mod old_watches;
 mod prompt;
 mod redis_clients;
 mod redis_differential;

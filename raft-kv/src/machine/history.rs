@@ -151,14 +151,15 @@ impl History {
         Some(self.chunks.front()?.front()?.revision)
     }
 
-    /// Removes the changes with this revision and earlier ones.
-    pub(super) fn remove_through(&mut self, revision: u64) {
+    /// Removes the changes with this revision and earlier ones, and passes each to `removed`.
+    pub(super) fn remove_through(&mut self, revision: u64, mut removed: impl FnMut(Change)) {
         while self.oldest_revision().is_some_and(|oldest| oldest <= revision)
             && let Some(change) = self.chunks.front_mut().and_then(|chunk| Arc::make_mut(chunk).pop_front())
         {
             self.chunks.pop_front_if(|chunk| chunk.is_empty());
             self.forget(&change, self.first);
             self.first = self.first.saturating_add(1);
+            removed(change);
         }
     }
 
@@ -213,26 +214,25 @@ impl History {
         chunk_start + count(chunk.partition_point(is_older))
     }
 
-    /// Returns the record that a key had at an earlier revision, or `None` if it was missing. `current` and
-    /// `last_change` are its state now.
-    pub(super) fn record_at<'a>(
-        &'a self,
+    /// Returns a key's first change after this revision, which has replaced the record that the key had then.
+    /// `last_change` is the number of its newest change.
+    pub(super) fn first_change_after(
+        &self,
         revision: u64,
-        mut current: Option<&'a StoredValue>,
         last_change: u64,
         work_limit: &mut WorkLimit,
-    ) -> Option<&'a StoredValue> {
-        // Walks back through the changes after `revision`. The oldest of them has replaced the wanted record. A
-        // shortcut is taken unless it leads too far back.
+    ) -> Option<&Change> {
+        // Walks back through the changes after `revision`. A shortcut is taken unless it leads too far back.
         let later = |number| self.get(number).filter(|change| change.revision > revision);
         let changes = iter::successors(later(last_change), |it| later(it.shortcut).or_else(|| later(it.previous)));
+        let mut first = None;
         for change in changes {
-            current = change.before.as_ref();
+            first = Some(change);
             raft_core::mark!(EarlierRecordRead);
             // A step compares no key, so it costs only the fixed work of a scan.
             work_limit.scan(&[]);
         }
-        current
+        first
     }
 
     /// Returns the number of keys that a range had at an earlier revision. `current` is their number now. Returns `None`

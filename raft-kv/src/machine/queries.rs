@@ -23,7 +23,7 @@ use crate::command::{
     StoreError, StoreStatus, Value,
 };
 use crate::users::{Caller, UserQuery};
-use crate::watch::{EventQuery, EventSource};
+use crate::watch::{EventQuery, EventSource, GapProof, ProofOutcome};
 use raft_typed::codec;
 
 impl KvMachine {
@@ -70,6 +70,10 @@ impl EventSource for KvMachine {
 
     fn events(&self, EventQuery { keys, from, detail }: &EventQuery) -> Result<EventPage, StoreError> {
         self.store.events(keys, (from.revision, from.skip), *detail, &mut WorkLimit::of_query())
+    }
+
+    fn prove(&self, proof: GapProof) -> ProofOutcome {
+        self.store.prove(proof, &mut WorkLimit::of_query())
     }
 }
 

@@ -26,11 +26,11 @@ use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, RangePage, Rang
 /// A key that exists, or whose deletion is in the history.
 #[derive(Clone, Copy)]
 pub(super) struct KnownKey<'a> {
-    canonical: &'a CanonicalKey,
+    pub(super) canonical: &'a CanonicalKey,
     /// `None` if the key is deleted.
-    current: Option<&'a StoredValue>,
+    pub(super) current: Option<&'a StoredValue>,
     /// The number of its newest change in the history.
-    last_change: u64,
+    pub(super) last_change: u64,
 }
 
 impl Store {
@@ -159,7 +159,8 @@ impl Store {
         if current.is_some_and(|stored| stored.mod_revision() <= revision) {
             return current;
         }
-        self.history.record_at(revision, current, last_change, work_limit)
+        let replaced_by = self.history.first_change_after(revision, last_change, work_limit);
+        replaced_by.map_or(current, |change| change.before.as_ref())
     }
 
     /// Returns the next page of events for these keys. It begins at the revision `from`, after `skip` changes of that

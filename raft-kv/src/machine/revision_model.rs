@@ -19,6 +19,7 @@ use crate::literal::Literal;
 
 mod counts;
 mod gaps;
+mod old_watches;
 mod pressure;
 mod sessions;
 

@@ -1,12 +1,13 @@
 //! Writes the store as a snapshot, and restores it from one. Each item is encoded by `raft_typed::codec`.
 //!
 //! ```text
-//!     FORMAT             or FORMAT_WITH_URLS
+//!     FORMAT             or FORMAT_OF_VERSION_1
 //!     StateHeader        with the users and the roles
-//!     client URLs        only in FORMAT_WITH_URLS
+//!     HeaderExtension    from version 2 of the store on
 //!     leases             in the order of their ids
 //!     pairs              in the order of their canonical keys, each with its revisions and lifetime
 //!     changes            the newest first, each with the record that it has replaced
+//!     tombstones         in the order of their canonical keys, from version 2 of the store on
 //! ```
 //!
 //! The changes are the history of the store. A change omits its new record, which is a current pair or the old record
@@ -34,6 +35,7 @@ use super::retention::Retention;
 use super::store::{Revisions, Store};
 use super::stored::{Slot, StoredValue, ValueRecord};
 use super::timers::hash_lease;
+use super::tombstones::{Tombstone, Tombstones};
 use crate::command::Lease;
 use crate::users::Users;
 use raft_typed::codec::{self, CodecError};
@@ -51,20 +53,28 @@ pub(super) struct StateHeader {
     /// The number of the oldest change in the history.
     first_change: u64,
     users: Arc<Users>,
-    /// These follow the other fields, unless there are none.
+    /// Follows the other fields, once version 2 of the store is active.
     #[serde(skip)]
+    extension: Option<HeaderExtension>,
+}
+
+/// What version 2 of the store adds to the header.
+#[derive(Debug, Serialize, Deserialize)]
+struct HeaderExtension {
     client_urls: BTreeMap<NodeId, Vec<String>>,
+    /// See [`Tombstones::since`].
+    tombstones_since: u64,
+    tombstones: u64,
 }
 
 /// The canonical key, the revision, and the previous record.
 type StoredChange<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 
 /// "kvstate" and, in the highest byte, the version of the format.
-pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x08");
+pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x09");
 
-/// The format of a state that has client URLs. None has any before version 2 is active, so release 0.4.0 can read every
-/// snapshot until then.
-const FORMAT_WITH_URLS: u64 = u64::from_le_bytes(*b"kvstate\x09");
+/// The format until version 2 of the store is active, which release 0.4.0 can read.
+pub(super) const FORMAT_OF_VERSION_1: u64 = u64::from_le_bytes(*b"kvstate\x08");
 
 /// A restore first drops a store above this size, so that the memory need not hold two large states. A smaller one
 /// stays, so that its server can continue after an invalid snapshot.
@@ -85,61 +95,75 @@ impl StateHeader {
             changes,
             first_change: store.history.first(),
             users: store.users.clone(),
-            client_urls: store.client_urls.clone(),
+            extension: store.tombstones.as_ref().map(|tombstones| HeaderExtension {
+                client_urls: store.client_urls.clone(),
+                tombstones_since: tombstones.since(),
+                tombstones: count(tombstones.len()),
+            }),
         }
     }
 
     /// Reads the format and the header at the start of a snapshot.
     fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Self, RestoreError> {
         let format: u64 = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
-        if format != FORMAT && format != FORMAT_WITH_URLS {
+        if format != FORMAT && format != FORMAT_OF_VERSION_1 {
             return Err(RestoreError::new(format_error(format)));
         }
         let mut header: Self = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
-        if format == FORMAT_WITH_URLS {
-            header.client_urls = snapshot.next_item(|bytes| codec::decode_next(bytes))?;
+        if format == FORMAT {
+            header.extension = Some(snapshot.next_item(|bytes| codec::decode_next(bytes))?);
         }
-        require(format == header.format(), "its format doesn't match its contents")?;
         Ok(header)
     }
 
     fn format(&self) -> u64 {
-        if self.client_urls.is_empty() { FORMAT } else { FORMAT_WITH_URLS }
+        if self.extension.is_some() { FORMAT } else { FORMAT_OF_VERSION_1 }
     }
 
     fn encode(&self) -> Vec<u8> {
-        if self.client_urls.is_empty() { codec::encode(self) } else { codec::encode(&(self, &self.client_urls)) }
+        self.extension.as_ref().map_or_else(|| codec::encode(self), |extension| codec::encode(&(self, extension)))
     }
 
     /// Returns the digest of the state with this header. The sums are those of the pairs, the leases and the changes.
     ///
     /// It does not cover `FORMAT`, so that programs with different formats of snapshots agree on the digest.
-    pub(super) fn digest(&self, sums: [[u8; 16]; 3]) -> Digest {
-        Digest(Sha256::new().chain_update(self.encode()).chain_update(sums.as_flattened()).finalize().into())
+    pub(super) fn digest(&self, sums: [[u8; 16]; 3], tombstone_sum: [u8; 16]) -> Digest {
+        let mut hasher = Sha256::new().chain_update(self.encode()).chain_update(sums.as_flattened());
+        if self.extension.is_some() {
+            hasher.update(tombstone_sum);
+        }
+        Digest(hasher.finalize().into())
     }
 }
 
 /// Captures the state for a backup, and returns its digest too.
 ///
-/// The history has the values that were deleted or overwritten, and a restore discards it in any case (fault K2). So
-/// this state has none, as if the store had been compacted at its current revision.
+/// The history has the values that were deleted or overwritten, the tombstones have the deleted keys, and a restore
+/// discards both in any case (fault K2). So this state has neither, as if the store had been compacted at its current
+/// revision.
 pub(super) fn freeze_without_history(store: &Store) -> (Digest, FrozenState) {
     let history = History::starting_at(store.history.end());
     let revisions = store.revisions.without_history();
-    let header = StateHeader { revisions, changes: 0, first_change: history.first(), ..StateHeader::of(store) };
-    let digest = header.digest([store.sum.to_bytes(), store.timers.sum(), history.sum()]);
+    let mut header = StateHeader { revisions, changes: 0, first_change: history.first(), ..StateHeader::of(store) };
+    if let Some(extension) = &mut header.extension {
+        extension.tombstones_since = revisions.removed.saturating_add(1);
+        extension.tombstones = 0;
+    }
+    let digest = header.digest([store.sum.to_bytes(), store.timers.sum(), history.sum()], [0; 16]);
     // A slow reader must not make the server refuse writes, so the pairs that a backup holds aren't counted as pinned.
-    (digest, freeze(store, &history, header, digest, ()))
+    (digest, freeze(store, &history, None, header, digest, ()))
 }
 
 /// Captures the pairs and leases of `store` without copying its records, and returns a stream that writes them on
-/// another thread, between `header` and `history`. The stream drops `pinned` once it has written the pairs.
+/// another thread, between `header` and `history`. The `tombstones` come last. The stream drops `pinned` once it has
+/// written the pairs.
 ///
 /// The stream hashes everything that it writes. If the result is not `digest`, the memory is damaged, and the snapshot
 /// fails instead of making the damage durable (fault I12).
 pub(super) fn freeze(
     store: &Store,
     history: &History,
+    tombstones: Option<&Tombstones>,
     header: StateHeader,
     digest: Digest,
     pinned: impl Send + 'static,
@@ -147,6 +171,8 @@ pub(super) fn freeze(
     let leaves = store.pairs.freeze();
     let history = history.freeze();
     let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
+    let tombstones = tombstones.into_iter().flat_map(|tombstones| tombstones.keys_from(&[]));
+    let tombstones: Vec<_> = tombstones.map(|(canonical, tombstone)| (canonical.clone(), *tombstone)).collect();
 
     FrozenState::stream(move |out| {
         let mut pair_sum = PairSum::default();
@@ -191,8 +217,15 @@ pub(super) fn freeze(
             }
         }
 
+        let mut tombstone_sum = HashSum::default();
+        for (canonical, tombstone) in &tombstones {
+            let hash = tombstone.hash(canonical, &mut tombstone_sum);
+            tombstone_sum.add(hash);
+            write(&mut |out| _ = codec::encode_into(&(Bytes::new(canonical), tombstone), out))?;
+        }
+
         let sums = [pair_sum.to_bytes(), lease_sum.to_bytes(), change_sum.to_bytes()];
-        if header.digest(sums) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
+        if header.digest(sums, tombstone_sum.to_bytes()) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
     })
 }
 
@@ -201,7 +234,7 @@ pub(super) fn freeze(
 /// The snapshot may be invalid, so the order and the consistency of its items are checked. No memory is reserved for
 /// the numbers in its header, which may be wrong (fault N1).
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> Result<Store, RestoreError> {
-    let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change, users, client_urls } =
+    let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change, users, extension } =
         StateHeader::read(snapshot)?;
     if previous.size().saturating_add(count(previous.history.bytes())) > KEPT_BYTES_MAX {
         snapshot.discard_state(previous);
@@ -214,7 +247,6 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     store.history = History::starting_at(first_change);
     store.retention = retention;
     store.users = users;
-    store.client_urls = client_urls;
     store.revisions = revisions;
     store.time = LogTime { now, unix, gap: None };
     require(
@@ -240,6 +272,10 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
     }
 
     read_history(snapshot, changes, &mut store)?;
+    if let Some(extension) = extension {
+        store.tombstones = Some(read_tombstones(snapshot, &extension, revisions.removed)?);
+        store.client_urls = extension.client_urls;
+    }
     require(snapshot.is_at_end()?, "unexpected bytes at its end")?;
     Ok(store)
 }
@@ -273,6 +309,27 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
     Ok(())
 }
 
+/// Reads the tombstones of a store whose history has lost the revisions up to `removed`.
+fn read_tombstones(
+    snapshot: &mut SnapshotReader<'_>,
+    &HeaderExtension { tombstones_since: since, tombstones: len, .. }: &HeaderExtension,
+    removed: u64,
+) -> Result<Tombstones, RestoreError> {
+    let mut tombstones = Tombstones::starting_at(since);
+    let mut previous_key: Option<CanonicalKey> = None;
+    for _ in 0..len {
+        let (canonical, tombstone) = snapshot.next_item(|bytes| {
+            let (canonical, tombstone): (&Bytes, Tombstone) = codec::decode_next(bytes)?;
+            Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), tombstone))
+        })?;
+        require(previous_key.is_none_or(|key| key < canonical), "the tombstones are not in order")?;
+        require((since..=removed).contains(&tombstone.deleted), "a tombstone has an invalid revision")?;
+        previous_key = Some(canonical.clone());
+        tombstones.insert(canonical, tombstone);
+    }
+    Ok(tombstones)
+}
+
 fn decode_pair(bytes: &mut &[u8], sum: &mut PairSum) -> Result<(CanonicalKey, StoredValue), CodecError> {
     let (canonical, value): (&Bytes, ValueRecord<'_>) = codec::decode_next(bytes)?;
     Ok((canonical[..].into(), sum.hashed(canonical, &value)))
@@ -282,13 +339,13 @@ fn require(condition: bool, what: &str) -> Result<(), RestoreError> {
     if condition { Ok(()) } else { Err(RestoreError::new(what)) }
 }
 
-/// Explains why a snapshot does not begin with a known format.
+/// Explains why a snapshot begins with neither of the formats.
 fn format_error(found: u64) -> String {
     let [name @ .., version] = found.to_le_bytes();
-    let [expected_name @ .., oldest] = FORMAT.to_le_bytes();
-    let [.., newest] = FORMAT_WITH_URLS.to_le_bytes();
+    let [expected_name @ .., expected] = FORMAT.to_le_bytes();
+    let [.., oldest] = FORMAT_OF_VERSION_1.to_le_bytes();
     if name == expected_name {
-        format!("its format has version {version}, and this program reads versions {oldest} to {newest}")
+        format!("its format has version {version}, and this program reads versions {oldest} and {expected}")
     } else {
         "it is not a snapshot of the key-value machine".into()
     }

@@ -28,6 +28,7 @@ use super::pinned::PinnedPairs;
 use super::retention::{GRACE_PERIOD, NewRevision, Retention};
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue, ValueRecord};
 use super::timers::{Timers, weight};
+use super::tombstones::Tombstones;
 use crate::command::{Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
 use crate::users::Users;
 
@@ -44,6 +45,8 @@ pub(super) struct Store {
     pub(super) history: History,
     /// Decides how much of the history is kept.
     pub(super) retention: Retention,
+    /// The deletions that the history has dropped. `None` until version 2 is active.
+    pub(super) tombstones: Option<Tombstones>,
     /// The number of changes that the current command has made.
     uncommitted: usize,
     /// The size of the history before these changes.
@@ -249,18 +252,40 @@ impl Store {
     /// Removing a change is faster than making one, so this work needs no limit.
     fn trim_history(&mut self) {
         let data_bytes = self.size();
-        self.history.remove_through(self.revisions.removed);
+        self.remove_changes_through(self.revisions.removed);
 
         while let Some(oldest) = self.history.oldest_revision()
             && count(self.history.bytes()) > self.retention.bytes_kept(oldest, data_bytes)
         {
             mark!(HistoryTrimmed);
-            self.history.remove_through(oldest);
+            self.remove_changes_through(oldest);
             self.retention.count_loss(oldest, data_bytes);
             self.revisions.removed = oldest;
 
             // A read of `oldest` undoes only later changes, so it still works. Earlier revisions are gone.
             self.revisions.compacted = self.revisions.compacted.max(oldest);
+        }
+    }
+
+    /// Drops the changes with this revision and earlier ones from the history. The deletions leave tombstones.
+    fn remove_changes_through(&mut self, revision: u64) {
+        self.history.remove_through(revision, |change| {
+            if let Some(tombstones) = &mut self.tombstones {
+                tombstones.record(change, &self.retention.limits);
+            }
+        });
+    }
+
+    /// Begins to keep tombstones, from the oldest revision at which a watch can start now.
+    pub(super) fn begin_tombstones(&mut self) {
+        let Revisions { removed, compacted, .. } = self.revisions;
+        self.tombstones = Some(Tombstones::starting_at(compacted.max(removed.saturating_add(1))));
+    }
+
+    /// Ensures that no watch can skip the revisions before this one, even if they didn't change its keys.
+    fn forget_deletions_before(&mut self, revision: u64) {
+        if let Some(tombstones) = &mut self.tombstones {
+            tombstones.forget_before(revision);
         }
     }
 
@@ -286,11 +311,15 @@ impl Store {
     /// Makes the revisions before this one unreadable at once. Their changes stay for a grace period, for the watchers.
     pub(super) fn compact(&mut self, revision: u64) -> Result<(), StoreError> {
         let Revisions { committed, compacted, .. } = self.revisions;
+        if revision > committed {
+            return Err(StoreError::FutureRevision { newest: committed });
+        }
+        // This applies even if the history has already lost the revision, because the error tells the client that it's
+        // compacted.
+        self.forget_deletions_before(revision);
         // A compaction must advance, so the error names the oldest revision at which one is possible.
         if revision <= compacted {
             return Err(StoreError::Compacted { oldest: compacted.saturating_add(1) });
-        } else if revision > committed {
-            return Err(StoreError::FutureRevision { newest: committed });
         }
         self.revisions.compacted = revision;
         self.revisions.schedule_removal(self.time.now);
@@ -329,6 +358,7 @@ impl Store {
             Some(TimeGap::Election) => self.timers.extend_leases(),
             Some(TimeGap::Recovery(term)) => {
                 self.revisions.skip_lost(term);
+                self.forget_deletions_before(self.revisions.compacted);
                 // These URLs may lead to the servers of the original cluster.
                 self.client_urls.clear();
             }

@@ -6,7 +6,7 @@ use raft_typed::internals::{OUTSTANDING_MAX, OperationId, session_id};
 use raft_typed::session::{SessionLimits, Sessions};
 use sha2::{Digest as _, Sha256};
 
-use super::snapshot::FORMAT;
+use super::snapshot::FORMAT_OF_VERSION_1;
 use super::stored::{Slot, ValueRecord};
 use super::*;
 use crate::command::OperationOutcome::{Added, Applied, Deleted, NotAdded, NotSwapped, Swapped};
@@ -123,8 +123,9 @@ fn client_urls_are_replicated_state_until_they_are_withdrawn_or_the_cluster_is_r
         codec::encode(&Operations::from(Operation::PublishUrls { server: NodeId(3), urls }))
     };
     assert_eq!(KvMachine::check_command(&publish(&[])).unwrap().version, 2);
-    let empty = KvMachine::default();
-    let mut machine = KvMachine::default();
+    let [mut empty, mut machine] = [KvMachine::default(), KvMachine::default()];
+    empty.migrate(2);
+    machine.migrate(2);
     machine.apply(&at(1), &publish(&["http://old:1"]));
     let old_digest = machine.digest();
     machine.apply(&at(2), &publish(&["http://a:1", "http://b:1"]));
@@ -528,7 +529,7 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
         snapshot[at] = byte;
         KvMachine::default().restore_from(&snapshot).unwrap_err().what
     };
-    assert_eq!(refused(7, 4), "its format has version 4, and this program reads versions 8 to 9");
+    assert_eq!(refused(7, 4), "its format has version 4, and this program reads versions 8 and 9");
     assert_eq!(refused(0, b'x'), "it is not a snapshot of the key-value machine");
 }
 
@@ -619,7 +620,7 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
     let store_header = |pairs| {
         let mut header = StateHeader::of(&Store::default());
         header.pairs = pairs;
-        codec::encode(&(FORMAT, header))
+        codec::encode(&(FORMAT_OF_VERSION_1, header))
     };
     let pair = |key: &'static str| codec::encode(&(Pair { key: raw_key(key), value: raw_value("v") }, 1_u64, meta));
     let restore = |opened: u64, sessions: &[Vec<u8>], pairs: &[Vec<u8>]| {

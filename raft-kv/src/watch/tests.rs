@@ -58,6 +58,10 @@ impl EventSource for Since<'_> {
     fn events(&self, query: &EventQuery) -> Result<EventPage, StoreError> {
         if query.from.revision < self.0 { Err(StoreError::Compacted { oldest: self.0 }) } else { self.1.events(query) }
     }
+
+    fn prove(&self, _: GapProof) -> ProofOutcome {
+        ProofOutcome::Failed
+    }
 }
 
 fn key(name: &str) -> Key {

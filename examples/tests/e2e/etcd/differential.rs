@@ -17,6 +17,7 @@ use super::*;
 
 mod dead_member;
 mod http2;
+mod old_watches;
 mod users;
 
 #[derive(Clone, Debug)]

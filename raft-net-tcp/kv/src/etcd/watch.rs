@@ -7,7 +7,7 @@
 //! A watch is only a position in the history of the store. The task reads one *page* of events at a time, and waits
 //! until the client has room for it. A page also has the position after it: the revision `next`, of which `skip`
 //! changes are read already. Its `revision` is the current one of the store. So a slow client needs no queue: it falls
-//! behind, and its watch is cancelled once the history no longer has its position.
+//! behind, and its watch is cancelled once the history has lost an event that it may need.
 //!
 //! Clients depend on two rules:
 //!
@@ -505,5 +505,5 @@ const UNSENT_BYTES_MAX: usize = 16 << 10;
 const WATCH_BYTES: usize = 1 << 10;
 
 /// The time between two rounds of progress notifications. It is far shorter than in etcd, because our history is
-/// bounded: a quiet watch can resume on another server only from a recent revision.
+/// bounded: a quiet watch that resumes from an old revision needs a proof that it has missed nothing, which may fail.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

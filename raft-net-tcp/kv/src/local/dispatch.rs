@@ -92,6 +92,11 @@ impl Subscription {
         }
     }
 
+    /// See [`Dispatcher::is_proving`].
+    pub(super) fn is_proving(&self) -> bool {
+        lock(&self.task.watches).dispatcher.is_proving(self.id)
+    }
+
     /// Returns the next page of this watch, without events after the revision `last`. See [`Dispatcher::read`].
     pub(super) fn read(&self, store: &KvMachine, last: u64) -> Result<Option<EventPage>, StoreError> {
         // The lock is free while the page is built. Otherwise this read would block the other client threads.

@@ -86,6 +86,20 @@ impl Watcher {
         if let Some(error) = self.start_error {
             return Err(error.into());
         }
+        loop {
+            let page = self.read_once(last).await?;
+            // A long poll has a new watcher for each request, which would begin the proof again. So the proof that an
+            // old watch has missed nothing is completed here, while other clients run between its slices.
+            let may_be_proving = page.events.is_empty() && page.next <= page.revision;
+            if !may_be_proving || !self.subscription.is_proving() {
+                return Ok(page);
+            }
+            yield_now().await;
+        }
+    }
+
+    /// Checks the permissions, and reads one page or one slice of a proof.
+    async fn read_once(&self, last: u64) -> Result<EventPage, LocalError> {
         let read = |store: &KvMachine| {
             self.store.check_watch(store, &self.keys)?;
             self.subscription.read(store, last)
@@ -95,14 +109,16 @@ impl Watcher {
     }
 }
 
-/// Returns the error for a new watch that begins at a compacted revision, and otherwise `None`.
+/// Returns the error for a new watch that begins at a compacted revision, unless its first read may prove that it
+/// has missed nothing.
 ///
 /// The reads of such a watch might succeed, because the history keeps compacted revisions for a moment. But that grace
 /// period is only meant for the watches that began earlier.
 fn compaction_error(store: &KvMachine, from: EventPosition) -> Option<StoreError> {
     let oldest = store.status().compact_revision;
     // Revisions begin at 1, so a watch from 0 needs no more history than one from 1.
-    if from.revision.max(1) >= oldest {
+    let start = from.revision.max(1);
+    if start >= oldest || store.knows_deletions_since(start) {
         return None;
     }
     // The error must name a revision that can be watched. If the events of `oldest` are lost too, this query names a

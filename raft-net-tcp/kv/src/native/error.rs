@@ -20,7 +20,7 @@ pub enum KvError {
     /// A key whose value the client compares was written during each attempt.
     #[error("nothing was changed: a key whose value is compared is written too often; retry, or compare its revision")]
     Contended,
-    /// A watch has missed changes, because the history no longer has them.
+    /// A watch may have missed changes, because the history no longer has its position.
     #[error(
         "the watch has fallen behind the history, or the cluster was restored: it needs revision {next}, but the oldest one is \
          {oldest}. Read the keys again, and watch from the next revision"

@@ -730,6 +730,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A watcher that is just behind the history gets no error: it misses the events of one revision.")
             .in_file("raft-kv/src/machine/ranges.rs")
             .replace("from.max(1) <= self.revisions.removed", "from.max(1) < self.revisions.removed"),
+        SeededBug::new("ProofIgnoresDeletions", "I14")
+            .effect("A watch that is older than the history continues although one of its keys was deleted meanwhile.")
+            .in_file("raft-kv/src/machine/gap_proof.rs")
+            .replace("tombstones.keys_from(&slice.start)", "tombstones.keys_from(&slice.start).take(0)"),
         SeededBug::new("PageSkipsRevision", "I14")
             .effect("A full page of events continues one revision too late: the watcher has a gap.")
             .in_file("raft-kv/src/machine/ranges.rs")

@@ -1,0 +1,66 @@
+//! Proves that a watch has missed nothing in its *gap*: the revisions from its position on that the history has lost.
+//!
+//! ```text
+//!   revisions     from               removed                  committed
+//!                  ├────── gap ────────┤├────── history ─────────┤
+//! ```
+//!
+//! If a key changed in the gap, then its last change there has left a trace. After a write, the record that the key had
+//! at the end of the gap has the revision of that write. That record is still the current one, or it's the old record of
+//! the key's first change in the history. After a deletion, the key has a tombstone (`tombstones.rs`).
+//!
+//! A large range is examined in slices, and the history may lose more revisions between them. So a slice doesn't stop at
+//! the end of the gap, but finds the revision up to which its keys are unchanged. The watch continues at the earliest of
+//! these revisions.
+
+use bytes::Bytes;
+
+use super::ranges::KnownKey;
+use super::store::Store;
+use super::work_limit::WorkLimit;
+use crate::command::KeyRange;
+use crate::watch::{GapProof, ProofOutcome};
+
+impl Store {
+    /// Examines the next slice of the keys, which ends once the work limit is exceeded.
+    pub(super) fn prove(&self, proof: GapProof, work_limit: &mut WorkLimit) -> ProofOutcome {
+        let GapProof { keys, from, filter, next } = proof;
+        let Some(tombstones) = self.tombstones.as_ref().filter(|tombstones| tombstones.since() <= from) else {
+            return ProofOutcome::Failed;
+        };
+        let misses_write = |written: u64| written >= from && !filter.omits_puts;
+        let misses_deletion = |deleted: u64| deleted >= from && !filter.omits_deletes;
+
+        let mut next = next.min(self.revisions.committed.saturating_add(1));
+        let mut next_slice = None;
+        // Revision 0 includes the keys whose deletion is in the history.
+        for KnownKey { canonical, current, last_change } in self.keys_at(&keys, 0) {
+            if work_limit.is_exceeded() {
+                next_slice = Some(Bytes::copy_from_slice(canonical));
+                break;
+            }
+            work_limit.scan(canonical);
+            let first_change = self.history.first_change_after(self.revisions.removed, last_change, work_limit);
+            let at_end_of_gap = first_change.map_or(current, |change| change.before.as_ref());
+            if at_end_of_gap.is_some_and(|stored| misses_write(stored.mod_revision())) {
+                return ProofOutcome::Failed;
+            }
+            next = first_change.map_or(next, |change| next.min(change.revision));
+        }
+
+        // The tombstones of these keys belong to the same slice. Otherwise a deletion could move from the history to
+        // the tombstones in between, and be seen in neither. Their budget limits this work.
+        let slice = KeyRange { start: keys.start, end: next_slice.clone().or_else(|| keys.end.clone()) };
+        let mut deleted = tombstones.keys_from(&slice.start).take_while(|(canonical, _)| slice.ends_after(canonical));
+        if deleted.any(|(_, tombstone)| misses_deletion(tombstone.deleted) || misses_write(tombstone.written)) {
+            return ProofOutcome::Failed;
+        }
+
+        match next_slice {
+            Some(start) => {
+                ProofOutcome::Unfinished(GapProof { keys: KeyRange { start, end: keys.end }, from, filter, next })
+            }
+            None => ProofOutcome::Proven { next },
+        }
+    }
+}
