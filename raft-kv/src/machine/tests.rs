@@ -120,7 +120,7 @@ impl Run {
 fn client_urls_are_replicated_state_until_they_are_withdrawn_or_the_cluster_is_recovered() {
     let publish = |urls: &[&str]| {
         let urls = urls.iter().map(ToString::to_string).collect();
-        codec::encode(&Operations::from(Operation::PublishUrls { server: NodeId(3), urls }))
+        codec::encode::<Operations>(&Operations::from(Operation::PublishUrls { server: NodeId(3), urls }))
     };
     assert_eq!(KvMachine::check_command(&publish(&[])).unwrap().version, 2);
     let [mut empty, mut machine] = [KvMachine::default(), KvMachine::default()];

@@ -367,7 +367,7 @@ fn m12_a_sole_founder_waits_an_election_timeout_for_a_cluster_to_contact_it() {
         let alone = MemStorage::new(Configuration::new([NodeId(3)]), Incarnation(30));
         cluster.restart(3, alone.into());
         cluster.tick(3, ELECTION_TIMEOUT - 1);
-        assert_eq!(cluster.log(3), []);
+        assert!(cluster.log(3).is_empty());
         if is_contacted {
             cluster.tick(1, HEARTBEAT_INTERVAL);
             cluster.settle();

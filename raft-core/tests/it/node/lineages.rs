@@ -207,7 +207,7 @@ fn n10_no_cluster_is_created_while_a_member_has_another_list_of_members() {
     assert_eq!((cluster.leaders(), refused(&cluster, 1)), (vec![], vec![3]));
     cluster.isolate(3);
     cluster.run(2 * DISCOVERY_TICKS);
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
 
     cluster.reconnect();
     wipe(&mut cluster, 3, 3);

@@ -61,7 +61,7 @@ fn d10_an_old_copy_does_not_outvote_a_running_server_that_has_the_write() {
         (2..=3).for_each(|id| cluster.tick(id, 1));
         cluster.settle();
     }
-    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.leaders().is_empty());
 
     cluster.reconnect();
     cluster.run(4 * ELECTION_TIMEOUT);

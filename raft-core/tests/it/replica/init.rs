@@ -65,7 +65,7 @@ fn founders(servers: &Servers) -> Vec<u32> {
 #[track_caller]
 fn assert_nothing_is_promised(servers: &mut Servers) {
     servers.run(LONG_WAIT);
-    assert_eq!(founders(servers), []);
+    assert!(founders(servers).is_empty());
     for (id, server) in &servers.running {
         assert_eq!(server.node().storage().hard_state().unwrap().promise(), None, "server {id}");
     }
