@@ -156,12 +156,12 @@ impl KvMachine {
         self.store.status()
     }
 
-    /// Returns whether the store knows all deletions from this revision on, so that a watch from there may continue even
-    /// if the history is shorter. That never holds before a revision that a client has compacted.
+    /// Returns whether a watch from this revision may continue after a proof, even if the history is shorter. That never
+    /// holds before a revision that a client has compacted.
     #[must_use]
     #[doc(hidden)]
-    pub fn knows_deletions_since(&self, revision: u64) -> bool {
-        self.store.tombstones.as_ref().is_some_and(|tombstones| tombstones.since() <= revision)
+    pub fn may_resume_from(&self, revision: u64) -> bool {
+        self.store.tombstones.as_ref().is_some_and(|tombstones| tombstones.start() <= revision)
     }
 
     /// Returns the number of leases.

@@ -9,6 +9,9 @@
 //! at the end of the gap has the revision of that write. That record is still the current one, or it's the old record of
 //! the key's first change in the history. After a deletion, the key has a tombstone (`tombstones.rs`).
 //!
+//! If the budget for tombstones no longer reaches back to the gap, a key may have come and gone without a trace. That
+//! can only be ruled out for a single key whose record is older than the gap.
+//!
 //! A large range is examined in slices, and the history may lose more revisions between them. So a slice doesn't stop at
 //! the end of the gap, but finds the revision up to which its keys are unchanged. The watch continues at the earliest of
 //! these revisions.
@@ -25,9 +28,12 @@ impl Store {
     /// Examines the next slice of the keys, which ends once the work limit is exceeded.
     pub(super) fn prove(&self, proof: GapProof, work_limit: &mut WorkLimit) -> ProofOutcome {
         let GapProof { keys, from, filter, next } = proof;
-        let Some(tombstones) = self.tombstones.as_ref().filter(|tombstones| tombstones.since() <= from) else {
+        let Some(tombstones) = self.tombstones.as_ref().filter(|tombstones| tombstones.start() <= from) else {
             return ProofOutcome::Failed;
         };
+        if tombstones.since() > from && !self.is_single_older_key(&keys, from, work_limit) {
+            return ProofOutcome::Failed;
+        }
         let misses_write = |written: u64| written >= from && !filter.omits_puts;
         let misses_deletion = |deleted: u64| deleted >= from && !filter.omits_deletes;
 
@@ -62,5 +68,15 @@ impl Store {
             }
             None => ProofOutcome::Proven { next },
         }
+    }
+
+    /// Whether the range is a single key that has had the same record from before `from` to the end of the gap.
+    fn is_single_older_key(&self, keys: &KeyRange, from: u64, work_limit: &mut WorkLimit) -> bool {
+        let is_older = |KnownKey { current, last_change, .. }: KnownKey<'_>| {
+            let first_change = self.history.first_change_after(self.revisions.removed, last_change, work_limit);
+            let at_end_of_gap = first_change.map_or(current, |change| change.before.as_ref());
+            at_end_of_gap.is_some_and(|stored| stored.mod_revision() < from)
+        };
+        keys.single().is_some() && self.keys_at(keys, 0).any(is_older)
     }
 }

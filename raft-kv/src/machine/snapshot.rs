@@ -62,6 +62,8 @@ pub(super) struct StateHeader {
 #[derive(Debug, Serialize, Deserialize)]
 struct HeaderExtension {
     client_urls: BTreeMap<NodeId, Vec<String>>,
+    /// See [`Tombstones::start`].
+    tombstones_start: u64,
     /// See [`Tombstones::since`].
     tombstones_since: u64,
     tombstones: u64,
@@ -97,6 +99,7 @@ impl StateHeader {
             users: store.users.clone(),
             extension: store.tombstones.as_ref().map(|tombstones| HeaderExtension {
                 client_urls: store.client_urls.clone(),
+                tombstones_start: tombstones.start(),
                 tombstones_since: tombstones.since(),
                 tombstones: count(tombstones.len()),
             }),
@@ -146,7 +149,8 @@ pub(super) fn freeze_without_history(store: &Store) -> (Digest, FrozenState) {
     let revisions = store.revisions.without_history();
     let mut header = StateHeader { revisions, changes: 0, first_change: history.first(), ..StateHeader::of(store) };
     if let Some(extension) = &mut header.extension {
-        extension.tombstones_since = revisions.removed.saturating_add(1);
+        extension.tombstones_start = revisions.removed.saturating_add(1);
+        extension.tombstones_since = extension.tombstones_start;
         extension.tombstones = 0;
     }
     let digest = header.digest([store.sum.to_bytes(), store.timers.sum(), history.sum()], [0; 16]);
@@ -312,10 +316,12 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
 /// Reads the tombstones of a store whose history has lost the revisions up to `removed`.
 fn read_tombstones(
     snapshot: &mut SnapshotReader<'_>,
-    &HeaderExtension { tombstones_since: since, tombstones: len, .. }: &HeaderExtension,
+    &HeaderExtension { tombstones_start: start, tombstones_since: since, tombstones: len, .. }: &HeaderExtension,
     removed: u64,
 ) -> Result<Tombstones, RestoreError> {
-    let mut tombstones = Tombstones::starting_at(since);
+    require(start <= since, "the tombstones have an invalid start")?;
+    let mut tombstones = Tombstones::starting_at(start);
+    tombstones.forget_before(since);
     let mut previous_key: Option<CanonicalKey> = None;
     for _ in 0..len {
         let (canonical, tombstone) = snapshot.next_item(|bytes| {

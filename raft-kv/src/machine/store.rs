@@ -283,9 +283,9 @@ impl Store {
     }
 
     /// Ensures that no watch can skip the revisions before this one, even if they didn't change its keys.
-    fn forget_deletions_before(&mut self, revision: u64) {
+    fn end_watches_before(&mut self, revision: u64) {
         if let Some(tombstones) = &mut self.tombstones {
-            tombstones.forget_before(revision);
+            tombstones.restart_at(revision);
         }
     }
 
@@ -316,7 +316,7 @@ impl Store {
         }
         // This applies even if the history has already lost the revision, because the error tells the client that it's
         // compacted.
-        self.forget_deletions_before(revision);
+        self.end_watches_before(revision);
         // A compaction must advance, so the error names the oldest revision at which one is possible.
         if revision <= compacted {
             return Err(StoreError::Compacted { oldest: compacted.saturating_add(1) });
@@ -358,7 +358,7 @@ impl Store {
             Some(TimeGap::Election) => self.timers.extend_leases(),
             Some(TimeGap::Recovery(term)) => {
                 self.revisions.skip_lost(term);
-                self.forget_deletions_before(self.revisions.compacted);
+                self.end_watches_before(self.revisions.compacted);
                 // These URLs may lead to the servers of the original cluster.
                 self.client_urls.clear();
             }

@@ -21,6 +21,8 @@ use crate::command::HistoryLimits;
 /// The last deletion of each key, among those that the history has dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Tombstones {
+    /// No watch that is older than this revision may continue, even if it has missed nothing.
+    start: u64,
     /// Invariant: every such deletion from this revision on has a tombstone, and no earlier one has.
     since: u64,
     by_key: BTreeMap<CanonicalKey, Tombstone>,
@@ -43,8 +45,20 @@ pub(super) struct Tombstone {
 
 impl Tombstones {
     /// Creates an empty set that records the deletions from this revision on.
-    pub(super) fn starting_at(since: u64) -> Self {
-        Self { since, by_key: BTreeMap::new(), by_age: BTreeSet::new(), bytes: 0, sum: HashSum::default() }
+    pub(super) fn starting_at(start: u64) -> Self {
+        Self {
+            start,
+            since: start,
+            by_key: BTreeMap::new(),
+            by_age: BTreeSet::new(),
+            bytes: 0,
+            sum: HashSum::default(),
+        }
+    }
+
+    /// The oldest revision from which a watch may continue.
+    pub(super) const fn start(&self) -> u64 {
+        self.start
     }
 
     /// The oldest revision whose deletions are all known.
@@ -101,7 +115,13 @@ impl Tombstones {
         self.by_age.insert((tombstone.deleted, canonical));
     }
 
-    /// Forgets the deletions before this revision, so that no older watch can continue.
+    /// Ensures that no watch from before this revision can continue.
+    pub(super) fn restart_at(&mut self, revision: u64) {
+        self.start = self.start.max(revision);
+        self.forget_before(revision);
+    }
+
+    /// Forgets the deletions before this revision.
     pub(super) fn forget_before(&mut self, revision: u64) {
         self.since = self.since.max(revision);
         while self.by_age.first().is_some_and(|(deleted, _)| *deleted < revision)

@@ -238,6 +238,30 @@ fn the_budget_forgets_the_oldest_deletions_and_counts_each_key_once() {
 }
 
 #[test]
+fn k1_the_watch_of_an_unchanged_key_continues_after_any_number_of_other_deletions() {
+    let mut run = Run::without_history();
+    for key in [b"leader", b"edited", b"erased"] {
+        run.apply(write(key, b"", Expiry::Never));
+    }
+    let from = run.machine.revision() + 1;
+    run.apply(write(b"edited", b"new", Expiry::Never));
+    run.delete(b"erased");
+    for number in 0..80 {
+        run.apply(write(&vec![number; 60_000], b"", Expiry::Never));
+        run.delete(&vec![number; 60_000]);
+    }
+    run.wait(9);
+    let snapshot = run.machine.encoded();
+    run.machine.restore_from(&snapshot).unwrap();
+    let resumes = [b"leader", b"edited", b"erased", b"absent"].map(|key| run.resumes(key, from));
+    assert_eq!(resumes, [true, false, false, false]);
+    assert!(run.watch(&KeyRange::prefix(&Key::of_bytes(b"leader").canonical), from, EventFilter::default()).is_err());
+
+    run.apply(Operation::Compact { revision: from + 1 });
+    assert!(!run.resumes(b"leader", from));
+}
+
+#[test]
 fn d17_a_small_quota_has_a_small_budget_for_deletions() {
     let (mut run, _) = with_limits(0, 1 << 18);
     run.machine.migrate(2);
@@ -290,7 +314,7 @@ fn the_digest_and_a_snapshot_have_the_deleted_keys_but_a_backup_does_not() {
     let mut restored = Run::new();
     restored.machine.restore_from(&backup).unwrap();
     assert_eq!(restored.machine.digest(), digest);
-    assert!(!restored.resumes(b"secret", 2) && restored.machine.knows_deletions_since(4));
+    assert!(!restored.resumes(b"secret", 2) && restored.machine.may_resume_from(4));
 }
 
 #[test]
