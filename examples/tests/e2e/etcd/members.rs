@@ -80,11 +80,13 @@ async fn a_dead_member_keeps_its_urls_through_restarts_and_on_a_new_server_until
 }
 
 #[tokio::test]
-async fn a_member_that_closes_its_etcd_port_is_listed_with_its_peer_url() {
+async fn a_member_that_closes_its_etcd_port_has_no_client_urls_while_it_runs() {
     let mut cluster = EtcdCluster::start(2, &[]);
     cluster.wait_for_updates(2, 1);
     cluster.servers.own_options.remove(&2);
     cluster.servers.start_server(2);
+    cluster.wait_for_urls(1, 2, "").await;
+    cluster.servers.kill(2);
     cluster.wait_for_urls(1, 2, &cluster.peer_url(2)).await;
 }
 
@@ -104,7 +106,7 @@ async fn no_member_lacks_client_urls_during_an_upgrade() {
     // Before the activation, the URLs are only known while they are in memory.
     (1..=2).for_each(|id| cluster.servers.start_server(id));
     cluster.wait_for_urls(1, 2, &cluster.client_url(2)).await;
-    cluster.wait_for_urls(1, 3, &cluster.peer_url(3)).await;
+    cluster.wait_for_urls(1, 3, "").await;
     cluster.servers.kill(2);
     cluster.wait_for_urls(1, 2, &cluster.client_url(2)).await;
     cluster.servers.start_server(1);

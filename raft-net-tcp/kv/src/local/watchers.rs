@@ -118,7 +118,7 @@ fn compaction_error(store: &KvMachine, from: EventPosition) -> Option<StoreError
     let oldest = store.status().compact_revision;
     // Revisions begin at 1, so a watch from 0 needs no more history than one from 1.
     let start = from.revision.max(1);
-    if start >= oldest || store.knows_deletions_since(start) {
+    if start >= oldest || store.may_resume_from(start) {
         return None;
     }
     // The error must name a revision that can be watched. If the events of `oldest` are lost too, this query names a

@@ -4,7 +4,8 @@
 //! first of these that exists:
 //!
 //! 1. The URLs that it has published in the store (`local/published_urls.rs`).
-//! 2. Its last answer to this server's request for them. Nothing can be published before version 2 is active.
+//! 2. Its last answer to this server's request for them. Nothing can be published before version 2 is active. A
+//!    member without an etcd port answers with an empty list, which only counts while that answer is fresh.
 //! 3. Its peer URL. That port never serves etcd clients, so the member fails their health checks.
 
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ use crate::native::request::StoreRequest;
 /// The answers of the members that haven't published their URLs.
 #[derive(Default)]
 pub(super) struct Inquiry {
-    /// A member that doesn't respond keeps its last answer.
+    /// A member that doesn't respond keeps its last URLs.
     answers: Arc<Mutex<BTreeMap<Peer, Vec<String>>>>,
     /// When the wait for the last round of requests ended.
     asked: Option<Instant>,
@@ -70,7 +71,7 @@ impl ClusterView {
         let peer_url = address.as_ref().map(|address| format!("{scheme}://{address}"));
         // No name in this domain resolves (RFC 6761).
         let placeholder = || vec![peer_url.clone().unwrap_or_else(|| format!("{scheme}://{name}.invalid:2379"))];
-        let client_urls = urls.filter(|urls| !urls.is_empty()).unwrap_or_else(placeholder);
+        let client_urls = urls.unwrap_or_else(placeholder);
         Member {
             id: id.0.into(),
             name,
@@ -84,6 +85,7 @@ impl ClusterView {
     async fn inquire(&self, peers: &[Peer]) -> Vec<(NodeId, Vec<String>)> {
         let mut inquiry = self.inquiry.lock().await;
         if inquiry.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
+            lock(&inquiry.answers).retain(|_, urls| !urls.is_empty());
             let requests = peers.iter().map(|peer| self.ask(peer.clone(), &inquiry));
             // The requests continue after this wait, so that a later call has the URLs of a distant or busy member.
             drop(timeout(ASK_WAIT, join_all(requests)).await);
