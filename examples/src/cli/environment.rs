@@ -31,7 +31,7 @@ pub(crate) fn ignored_variables() -> Vec<String> {
 
 /// Kubernetes describes each Service in variables that begin with its name, such as `RAFT_SERVICE_HOST`,
 /// `RAFT_PORT=tcp://10.0.0.1:8001` and `RAFT_PORT_8001_TCP_ADDR`.
-fn is_from_kubernetes(name: &str, value: &str) -> bool {
+pub(super) fn is_from_kubernetes(name: &str, value: &str) -> bool {
     let names_port = name.split("_PORT_").skip(1).any(|rest| rest.starts_with(|it: char| it.is_ascii_digit()));
     let is_link = name.ends_with("_PORT") && value.contains("://");
     name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT") || names_port || is_link

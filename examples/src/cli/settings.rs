@@ -3,6 +3,7 @@
 //! The option `--data-dir` is also the environment variable `RAFT_DATA_DIR`, and `data-dir` in the TOML file of `--config`.
 
 use std::any::TypeId;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -13,6 +14,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _};
 use toml::{Table, Value};
 
+use super::environment::is_from_kubernetes;
 use super::{etcd_options, innermost};
 use crate::common::terminal::print_line;
 use crate::common::values;
@@ -77,7 +79,9 @@ pub(super) fn print(root: &Command, matches: &ArgMatches) -> ExitCode {
 
 fn with_variable(arg: Arg) -> Arg {
     let variable = format!("RAFT_{}", arg.get_id().as_str().to_uppercase());
-    arg.env(variable).hide_env(true)
+    // For a Service named `raft-etcd`, Kubernetes sets `RAFT_ETCD_PORT` to a URL.
+    let is_foreign = std::env::var(&variable).is_ok_and(|value| is_from_kubernetes(&variable, &value));
+    if is_foreign { arg } else { arg.env(variable).hide_env(true) }
 }
 
 /// `--servers` and `--base-port` on the command line replace the peers from another source.
@@ -93,8 +97,12 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
         .parse()
         .map_err(|error: toml::de::Error| error.to_string())?;
     let server = ServerArgs::command();
+    let mut ids = BTreeSet::new();
     for (name, value) in settings {
         let id = name.replace('-', "_");
+        if !ids.insert(id.clone()) {
+            return Err(format!("{name} is set twice, in different spellings"));
+        }
         let has_option = |command: &Command| command.get_arguments().any(|arg| arg.get_id() == id.as_str());
         if !has_option(&server) {
             let unknown = || format!("there is no option {name}: `raftkv server --help` lists them");
@@ -106,6 +114,9 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
         let is_list = |arg: &Arg| arg.get_id() == id.as_str() && matches!(arg.get_action(), ArgAction::Append);
         let values = match value {
             Value::Table(_) => return Err(format!("the file has no sections: remove [{name}]")),
+            // TOML would turn 1.10 into 1.1.
+            Value::Float(_) => return Err(format!("{name} needs a whole number, or text in quotes")),
+            Value::Array(values) if values.is_empty() => return Err(format!("the list for {name} is empty")),
             Value::Array(values) if values.len() > 1 && !server.get_arguments().any(is_list) => {
                 return Err(format!("{name} takes one value, not a list"));
             }
@@ -135,7 +146,7 @@ fn describe(command: &Command, matches: &ArgMatches) -> Vec<String> {
             _ if default == Some(arg.get_default_values()) => "default",
             _ => "file",
         };
-        Some(format!("{} = {:?}  # {source}", id.replace('_', "-"), values.join(",")))
+        Some(format!("{} = {}  # {source}", id.replace('_', "-"), Value::from(values.join(","))))
     };
     let mut lines: Vec<String> =
         command.get_arguments().filter(|arg| !own(arg.get_id().as_str())).filter_map(line).collect();

@@ -42,7 +42,7 @@ pub(crate) fn path(path: PathBuf) -> Result<PathBuf, String> {
         }
         _ => return Ok(path),
     };
-    Err(format!("{advice}, or write ./{text} if that really is its name"))
+    Err(format!("{advice}, or put ./ before it if that really is its name"))
 }
 
 /// Refuses a pipe or a device in place of a backup, which is read more than once. A missing file passes, so that the

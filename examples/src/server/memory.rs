@@ -38,16 +38,20 @@ pub(super) fn quota_hint(mib: u64) -> Option<String> {
 }
 
 fn memory_mib() -> Option<u64> {
-    system::memory_bytes().map(|bytes| bytes >> 20)
+    memory_bytes().map(|bytes| bytes >> 20)
+}
+
+/// The memory that this process may use.
+fn memory_bytes() -> Option<u64> {
+    // This also counts the addresses of memory that the allocator has returned, or has never used (fault P8).
+    let limit = system::address_space_max().map(|bytes| bytes / 3 * 2);
+    limit.into_iter().chain(system::memory_bytes()).min()
 }
 
 /// Less than half of the memory, because the clients, a running snapshot and the allocator need the rest. `None` if the system reports
 /// no size.
 fn default_quota() -> Option<u64> {
-    // This also counts the addresses of memory that the allocator has returned, or has never used (fault P8).
-    let limit = system::address_space_max().map(|bytes| bytes / 3 * 2);
-    let available = limit.into_iter().chain(system::memory_bytes()).min()?;
-    Some(available / 5 * 2)
+    Some(memory_bytes()? / 5 * 2)
 }
 
 /// The most memory for the requests and replies of all clients (fault P8).

@@ -199,7 +199,7 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     assert!(run(&format!("fixLink {port}")).ends_with("type fixLink in its terminal"));
     for port in [1, cluster.base_port + leader] {
         let output = run(&format!("failLink {port}"));
-        assert!(output.starts_with(&format!("no link for port {port}: this is server {leader};")), "{output}");
+        assert!(output.contains(&format!(": no link for port {port}: this is server {leader};")), "{output}");
     }
     let status = cluster.server(leader).console("status", |line| line.starts_with("  "));
     assert!(status[0].contains(": leader in term "), "{status:?}");

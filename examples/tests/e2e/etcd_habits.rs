@@ -30,6 +30,7 @@ fn ignored_variables_get_one_warning_each_except_those_of_kubernetes() {
     command.envs([("ETCD_QUOTA_BACKEND_BYTES", "1"), ("ETCD_ROOT_PASSWORD", "secret"), ("RAFT_QUOTA_MB", "1")]);
     command.envs([("RAFT_USER", "a:b"), ("RAFT_PORT", "tcp://10.0.0.1:8001"), ("RAFT_PORT_8001_TCP_PORT", "8001")]);
     command.envs([("RAFT_SERVICE_HOST", "10.0.0.1"), ("ETCD_CLIENT_SERVICE_PORT_HTTP", "2379")]);
+    command.env("RAFT_ETCD_PORT", "tcp://10.0.0.1:2379");
     let server = Process::start(&mut command);
     server.wait_for_line(&["RAFT_QUOTA_MB is ignored", "no such option"]);
     server.wait_for_line(&["ETCD_QUOTA_BACKEND_BYTES is ignored", "use --quota-mib"]);

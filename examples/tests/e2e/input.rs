@@ -55,10 +55,35 @@ fn ambiguous_options_are_refused_before_anything_is_created() {
         ("client --timeout 5M status", "minutes or months"),
         (r"server 1 --config <(printf '[cluster]\nservers = 1')", "no sections"),
         ("server 1 --config <(echo 'data-dir = [\"a\", \"b\"]')", "takes one value"),
+        ("server 1 --config <(echo 'peers = []')", "the list for peers is empty"),
+        ("server 1 --config <(echo 'cluster = 1.10')", "text in quotes"),
+        (r#"server 1 --config <(printf 'data-dir = "a"\ndata_dir = "b"')"#, "set twice"),
     ] {
         shell(&cluster, line).code(2).logs(cause);
     }
     assert_eq!(fs::read_dir(cluster.dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn printed_options_can_be_read_back() {
+    let cluster = Cluster::new(1);
+    let line = "server 1 --print-config --data-dir e\u{301}t\u{a0}e > a.toml; server 1 --config a.toml --print-config";
+    shell(&cluster, line).code(0).prints("data-dir = \"e\u{301}t\u{a0}e\"  # file");
+}
+
+#[test]
+fn nothing_else_becomes_part_of_a_password_or_file_name() {
+    let cluster = Cluster::start(1);
+    for (line, cause) in [
+        ("backup monday --timeout 5s", "--timeout is not possible here"),
+        ("user add ann secret\u{1a}", "control character"),
+    ] {
+        cluster.script(1, &[], line).code(2).prints(cause);
+    }
+    let script = "user add root b'secret'  # C:\\ \\\nuser grant root root\nuser add ann #\nauth enable\n";
+    cluster.script(1, &[], script).code(0);
+    shell(&cluster, "client --user root:secret put 1 1").code(0);
+    shell(&cluster, "client --user 'ann:#' auth status").code(1);
 }
 
 #[test]

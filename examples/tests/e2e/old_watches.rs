@@ -24,6 +24,6 @@ fn k1_an_old_watch_continues_after_a_restart_unless_it_has_missed_a_change() {
         watch(keys, from).code(0).prints(r#""value":"2""#);
     }
     for (keys, from) in [("'quiet'", 2), ("'brief'", 4), ("'b' --prefix", 5), ("'expired'", 7)] {
-        watch(keys, from).code(1).logs("the watch has fallen behind the history");
+        watch(keys, from).code(1).prints("the watch has fallen behind the history");
     }
 }

@@ -27,8 +27,8 @@ fn no_redis_command_reads_or_changes_a_key_without_permission() {
     let cluster = start();
     let all = [READS, WRITES, READS_AND_WRITES, WATCHES, WITHOUT_KEYS].join("; ");
     let table = replies(&cluster, "root", "command");
-    assert!(table.contains("*6 $3 get"), "{table}");
-    for name in table.split(" *6 ").skip(1).map(|entry| entry.split(' ').nth(1).unwrap()) {
+    assert!(table.contains("*10 $3 get"), "{table}");
+    for name in table.split(" *10 ").skip(1).map(|entry| entry.split([' ', '|']).nth(1).unwrap()) {
         let mut lines = all.split("; ").chain(WITHOUT_LOGIN.split("; "));
         assert!(lines.any(|line| line.split(' ').next() == Some(name)), "add {name} to one of the classes");
     }

@@ -115,11 +115,15 @@ impl PemFile {
         }
         let lines: Vec<&str> = text.split(['\n', '\r', '\u{feff}']).map(str::trim).collect();
         let is_hidden = |line: &str| {
-            line.contains("BEGIN CERTIFICATE") && !line.starts_with("-----BEGIN ") && !line.starts_with('#')
+            let is_marker =
+                line.contains("BEGIN") && line.trim_end_matches(|c: char| !c.is_alphabetic()).ends_with("CERTIFICATE");
+            // A comment sign disables a section on purpose.
+            is_marker && line.trim_start_matches(['#', ' ']) != "-----BEGIN CERTIFICATE-----"
         };
         if lines.iter().any(|line| is_hidden(line)) {
             return Err(invalid(&self.path)(
-                "each -----BEGIN CERTIFICATE----- needs a line of its own and plain hyphens",
+                "each certificate must begin with exactly -----BEGIN CERTIFICATE-----, on a line of its own and with \
+                 plain hyphens and spaces",
             ));
         }
         Ok(lines.join("\n"))
@@ -219,6 +223,9 @@ mod tests {
             (appended_as_utf16, "UTF-16"),
             (SECTION.trim().repeat(2).into_bytes(), "a line of its own"),
             (format!("{SECTION}{}", SECTION.replace("--", "—")).into_bytes(), "plain hyphens"),
+            (format!("{SECTION}{}", SECTION.replace(' ', "\u{a0}")).into_bytes(), "and spaces"),
+            (format!("{SECTION}{}", SECTION.replace(' ', " TRUSTED ")).into_bytes(), "exactly"),
+            (format!("{SECTION}# our CA{SECTION}").into_bytes(), "a line of its own"),
         ] {
             let error = file(bytes).certificates().unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");

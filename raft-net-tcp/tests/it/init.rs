@@ -54,7 +54,7 @@ async fn a_list_with_an_invalid_address_is_refused_and_can_be_corrected() {
     options.iter_mut().for_each(join_alone);
     let (one, _two) = tokio::join!(start(&options[0]), start(&options[1]));
     let refused = one.init_with_members([members[0].clone(), (NodeId(2), "no port".into())]).await;
-    assert!(matches!(refused, Err(InitError::Refused(InitRefusal::Silent(NodeId(2))))), "{refused:?}");
+    assert!(refused.unwrap_err().to_string().contains("write it as HOST:PORT"));
     assert!(init(&one, &members).await.unwrap());
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_kv::literal::{Literal, LiteralErrorKind};
 use raft_kv::store::LeaseId;
 
-use super::UsageError;
+use super::{NAME_CHARS_MAX, UsageError};
 use crate::common::values::{CURLY_QUOTES, time};
 
 pub(super) struct Arguments<'a> {
@@ -40,7 +40,8 @@ impl<'a> Arguments<'a> {
     /// Like [`has_argument`](Self::has_argument), where a plain word may follow. Such a word may begin with `#`, so a
     /// comment needs a blank after that sign here.
     pub(super) fn has_word(&self) -> bool {
-        let is_hash_word = self.rest.strip_prefix('#').is_some_and(|after| !after.starts_with(char::is_whitespace));
+        let is_hash_word =
+            self.rest.strip_prefix('#').is_some_and(|after| after.starts_with(|c: char| !c.is_whitespace()));
         is_hash_word || self.has_argument()
     }
 
@@ -107,16 +108,20 @@ impl<'a> Arguments<'a> {
             return Err(self.error());
         }
         let word = self.word();
+        if word.contains(char::is_control) {
+            return Err(self.error_with("a name or password with a control character needs quotes"));
+        }
         if word.starts_with(CURLY_QUOTES) || word.ends_with(CURLY_QUOTES) { Err(curly_quotes()) } else { Ok(word) }
     }
 
-    /// All remaining words, up to a comment.
+    /// All remaining words, up to an option or a comment.
     pub(super) fn phrase(&mut self) -> &'a str {
-        if self.is_at_end() && !self.has_word() {
+        if !self.has_word() {
             return "";
         }
-        let (phrase, comment) = self.rest.split_at(self.comments.strip(self.rest).len());
-        self.rest = comment;
+        let words = self.comments.strip(self.rest);
+        let (phrase, after) = self.rest.split_at(words.find(" --").unwrap_or(words.len()));
+        self.rest = after.trim_start();
         phrase.trim_end()
     }
 
@@ -141,8 +146,11 @@ impl<'a> Arguments<'a> {
         match time(word) {
             Ok(time) if !time.is_zero() => Ok(time),
             _ if word.is_empty() => Err(self.error_with("expected a time, such as 30s or 5min")),
-            Ok(_) => Err(self.error_with(format!("{word} is not a time, such as 30s or 5min"))),
-            Err(cause) => Err(self.error_with(format!("{word} is not a time, such as 30s or 5min: {cause}"))),
+            Ok(_) => Err(self.error_with(format!("{word:.NAME_CHARS_MAX$} is not a time, such as 30s or 5min"))),
+            Err(cause) => {
+                Err(self
+                    .error_with(format!("{word:.NAME_CHARS_MAX$} is not a time, such as 30s or 5min: {cause:.200}")))
+            }
         }
     }
 
@@ -156,7 +164,7 @@ impl<'a> Arguments<'a> {
         let word = self.word();
         parse(word).ok_or_else(|| match word {
             "" => self.error_with(format!("expected {expected}")),
-            _ => self.error_with(format!("{word} is not {expected}")),
+            _ => self.error_with(format!("{word:.NAME_CHARS_MAX$} is not {expected}")),
         })
     }
 
@@ -165,7 +173,7 @@ impl<'a> Arguments<'a> {
         if self.has_option() {
             let option = self.word();
             return Err(UsageError::Syntax(format!(
-                "{option} is not possible here; the command `help all` lists the options"
+                "{option:.NAME_CHARS_MAX$} is not possible here; the command `help all` lists the options"
             )));
         }
         if self.is_at_end() { Ok(()) } else { Err(self.error()) }

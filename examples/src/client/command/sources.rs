@@ -12,7 +12,7 @@ impl ClientCommand {
         use LiteralErrorKind::{Ended, Unclosed};
         let text = line.text().map_err(|error| UsageError::Syntax(error.into()))?;
         // Otherwise, the backslash could become a password or a file name.
-        if text.ends_with(" \\") && !is_comment(text) {
+        if Comments::Allowed.strip(text).ends_with(" \\") && !is_comment(text) {
             return Err(UsageError::Syntax("a command must fit on one line: a backslash doesn't continue it".into()));
         }
         Self::parse(text).map_err(|error| match error {

@@ -1,6 +1,5 @@
 //! The commands `auth`, `user` and `role`.
 
-use raft_kv::literal::Literal;
 use raft_kv::store::KeyRange;
 use raft_kv::users::{Access, PasswordHash, Permission, UserChange, UserQuery};
 
@@ -27,8 +26,6 @@ pub(super) const USER_USAGE: &str = "user add <name> [password], user password <
 pub(super) const ROLE_USAGE: &str = "role add|show|delete <role>, role grant <role> read|write|readwrite <keys>, \
     role revoke <role> <keys>, or role list";
 
-const QUOTES: [char; 2] = ['\'', '"'];
-
 pub(super) fn auth(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
     let command = match arguments.word() {
         "enable" => UserCommand::Change(UserChange::Enable),
@@ -45,7 +42,7 @@ pub(super) fn user(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
         "list" => UserCommand::Query(UserQuery::Users),
         "show" => UserCommand::Query(UserQuery::User { user: text(arguments)? }),
         verb => {
-            let is_quoted = arguments.rest().starts_with(QUOTES);
+            let is_quoted = arguments.has_string();
             let user = text(arguments)?;
             UserCommand::Change(match verb {
                 // In etcdctl, this is NAME:PASSWORD. Here, the password would enter the log as a part of the name.
@@ -85,11 +82,10 @@ pub(super) fn role(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
 
 /// A word, or a string in quotes.
 fn text(arguments: &mut Arguments<'_>) -> Result<String, UsageError> {
-    match arguments.rest().starts_with(QUOTES).then(|| arguments.literal()).transpose()? {
-        Some(Literal::Str(text)) => Ok(text),
-        None => arguments.name().map(String::from),
-        _ => Err(arguments.error()),
+    if !arguments.has_string() {
+        return arguments.name().map(String::from);
     }
+    String::from_utf8(arguments.string()?).map_err(|_| arguments.error())
 }
 
 fn password(arguments: &mut Arguments<'_>) -> Result<PasswordHash, UsageError> {
