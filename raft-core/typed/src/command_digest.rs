@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twox_hash::XxHash3_128;
 
-use super::{NO_REPLY, UNKNOWN, encode_into};
+use super::encoding::{NO_REPLY, UNKNOWN, encode_into};
 use crate::value::hash::reply_hash;
 use crate::value::receive;
 

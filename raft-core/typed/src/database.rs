@@ -26,8 +26,9 @@ use raft_core::{Digest, LogIndex, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::Queries;
 use super::command_digest::{self, CommandDigest};
-use super::{NO_REPLY, Queries};
+use super::encoding::NO_REPLY;
 use crate::codec;
 use crate::session::{SessionLimits, SessionTable};
 use crate::value::receive;

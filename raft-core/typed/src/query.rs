@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{NO_QUERIES, NO_REPLY, TypedError, UNKNOWN, encode, encode_command};
+use super::encoding::{NO_QUERIES, NO_REPLY, TypedError, UNKNOWN, encode, encode_command};
 use crate::value::receive;
 
 /// A question that a remote client asks about the state of the application `A`. Use an enum for several questions.

@@ -11,10 +11,8 @@ use bytes::Bytes;
 use raft_core::StateMachine;
 use raft_core::error::DatabaseError;
 
-use super::{
-    Application, Database, OnDisk, Query, Typed, TypedError, decode, encode_command_after, encode_initial_state,
-};
-use crate::command_digest::CommandDigest;
+use super::encoding::encode_command_after;
+use super::{Application, Database, OnDisk, Query, Typed, TypedError, decode, encode_initial_state};
 use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 use crate::value::hash::value_hash;
 use crate::value::order::Order;
@@ -117,8 +115,7 @@ impl<A: Application + Sync> Replicated for A {
     }
 
     fn into_imported(self) -> Self::Machine {
-        let machine = Typed { command_digest: CommandDigest::of_import(), ..Typed::new(self) };
-        Sessions::new(machine, SessionLimits::default())
+        Sessions::new(Typed::imported(self), SessionLimits::default())
     }
 
     fn state(machine: &Self::Machine) -> Option<&A> {

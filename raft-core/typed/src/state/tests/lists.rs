@@ -280,7 +280,8 @@ fn a2_a_snapshot_records_whether_the_order_is_compared() {
         let snapshot = one.snapshot().into_bytes().unwrap();
         assert_eq!(snapshot.windows(4).any(|bytes| bytes == b"app\x02"), order == Order::Ignored);
         for previous in [Order::Ignored, Order::Compared] {
-            let mut restored = Typed { order: previous, ..other.clone() };
+            let mut restored = other.clone();
+            restored.order = previous;
             restored.restore(&mut snapshot[..].into()).unwrap();
             assert_eq!(restored.digest(), one.digest());
         }
