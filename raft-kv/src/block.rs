@@ -20,8 +20,20 @@ use raft_core::{Configuration, Digest, Entry, GroupId, LogIndex, Payload, Term};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The kind of block 0.
-pub const GENESIS_KIND: u8 = 255;
+/// The meaning of a block's [`kind`](Block::kind).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BlockKind {
+    /// A new leader's first block.
+    Noop = 0,
+    /// A batch of commands.
+    Command = 1,
+    /// The members.
+    Configuration = 2,
+    /// A digest of the state, which the servers compare.
+    StateDigest = 3,
+    /// Block 0.
+    Genesis = 255,
+}
 
 /// Identifies a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -55,6 +67,15 @@ pub struct Block {
     pub hash: Digest,
     /// The payload.
     pub payload: Bytes,
+}
+
+impl BlockKind {
+    /// Returns `None` for a number that this release doesn't know.
+    #[must_use]
+    pub fn of(number: u8) -> Option<Self> {
+        let all = [Self::Noop, Self::Command, Self::Configuration, Self::StateDigest, Self::Genesis];
+        all.into_iter().find(|kind| *kind as u8 == number)
+    }
 }
 
 impl Block {
@@ -95,7 +116,7 @@ impl Genesis {
         let prev_hash = Digest([0; 32]);
         let height = LogIndex(0);
         let term = Term(0);
-        let kind = GENESIS_KIND;
+        let kind = BlockKind::Genesis as u8;
         Block { height, term, kind, prev_hash, hash: prev_hash.link(height, term, kind, &payload), payload }
     }
 
@@ -138,12 +159,12 @@ pub fn link(prev: &Digest, entry: &Entry) -> Digest {
 
 /// Decodes the payload of a block. Returns `None` for an unknown kind, for the genesis, and for a no-op with bytes.
 pub(crate) fn payload(kind: u8, bytes: Bytes) -> Option<Payload> {
-    match kind {
-        0 if bytes.is_empty() => Some(Payload::Noop),
-        1 => Some(Payload::Command(bytes)),
-        2 => Some(Payload::Configuration(bytes)),
-        3 => Some(Payload::StateDigest(bytes)),
-        _ => None,
+    match BlockKind::of(kind)? {
+        BlockKind::Noop if bytes.is_empty() => Some(Payload::Noop),
+        BlockKind::Command => Some(Payload::Command(bytes)),
+        BlockKind::Configuration => Some(Payload::Configuration(bytes)),
+        BlockKind::StateDigest => Some(Payload::StateDigest(bytes)),
+        BlockKind::Noop | BlockKind::Genesis => None,
     }
 }
 
@@ -164,13 +185,13 @@ impl fmt::Display for Genesis {
 
 impl fmt::Display for Block {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = match self.kind {
-            0 => "no-op",
-            2 => "configuration",
-            1 => "command",
-            3 => "state digest",
-            GENESIS_KIND => "genesis",
-            _ => "unknown",
+        let kind = match BlockKind::of(self.kind) {
+            Some(BlockKind::Noop) => "no-op",
+            Some(BlockKind::Configuration) => "configuration",
+            Some(BlockKind::Command) => "command",
+            Some(BlockKind::StateDigest) => "state digest",
+            Some(BlockKind::Genesis) => "genesis",
+            None => "unknown",
         };
         let Self { height, term, hash, prev_hash, payload, .. } = self;
         write!(f, "block {height} term {term} {kind} {} bytes hash {hash} after {prev_hash}", payload.len())

@@ -1,7 +1,7 @@
 //! The items that only the other crates of this repository need.
 //! They are not a part of the API: any release may change them.
 
-pub use crate::block::{GENESIS_KIND, link};
+pub use crate::block::{BlockKind, link};
 pub use crate::block_log::{ScrubOutcome, inspect, read_address_book, repair, scrub};
 pub use crate::disk::{Disk, FileOperation, HostDirectory, MemDisk};
 pub use crate::log_limit::LogLimit;

@@ -3,7 +3,7 @@
 use raft_core::internals::{Commands, SkipDecision, StateDigest};
 use raft_core::{Configuration, LogIndex};
 use raft_kv::internals::inspect::FoundBlock;
-use raft_kv::internals::{Caller, GENESIS_KIND, KvCommand, Pair};
+use raft_kv::internals::{BlockKind, Caller, KvCommand, Pair};
 use raft_kv::log::Genesis;
 use raft_kv::store::{Expiry, Operation};
 use raft_typed::internals::client_id;
@@ -21,7 +21,7 @@ pub(super) fn block(block: &FoundBlock) -> String {
 
 /// Unlike [`Content`], this omits no command, and names the cluster.
 fn content_lines(FoundBlock { kind, payload, .. }: &FoundBlock) -> Vec<String> {
-    if *kind == GENESIS_KIND
+    if BlockKind::of(*kind) == Some(BlockKind::Genesis)
         && let Some(genesis) = Genesis::from_bytes(payload)
     {
         return vec![genesis.to_string()];
@@ -45,13 +45,13 @@ fn request_with_caller(command: &[u8]) -> String {
 
 /// The content is in `transactions`, `members`, `cluster` or, if it is unknown, `payload`.
 pub(super) fn json(block: &FoundBlock) -> Json {
-    let kind = match block.kind {
-        0 => json!("noop"),
-        1 => json!("command"),
-        2 => json!("configuration"),
-        3 => json!("state digest"),
-        GENESIS_KIND => json!("genesis"),
-        other => json!(other),
+    let kind = match BlockKind::of(block.kind) {
+        Some(BlockKind::Noop) => json!("noop"),
+        Some(BlockKind::Command) => json!("command"),
+        Some(BlockKind::Configuration) => json!("configuration"),
+        Some(BlockKind::StateDigest) => json!("state digest"),
+        Some(BlockKind::Genesis) => json!("genesis"),
+        None => json!(block.kind),
     };
     let hash = block.hash.to_string();
     let prev_hash = block.prev_hash.map(|hash| hash.to_string());
@@ -68,19 +68,18 @@ pub(super) fn snapshot_pair(index: LogIndex, pair: &Pair) -> Json {
 
 fn content(block: &FoundBlock) -> Option<Json> {
     let payload = &block.payload;
-    Some(match block.kind {
-        0 => json!({}),
-        1 => json!({ "transactions": transactions(payload)? }),
-        2 => json!({ "members": Configuration::from_bytes(payload)?.to_string() }),
-        3 => {
+    Some(match BlockKind::of(block.kind)? {
+        BlockKind::Noop => json!({}),
+        BlockKind::Command => json!({ "transactions": transactions(payload)? }),
+        BlockKind::Configuration => json!({ "members": Configuration::from_bytes(payload)?.to_string() }),
+        BlockKind::StateDigest => {
             let StateDigest { index, state } = StateDigest::from_bytes(payload)?;
             json!({ "after": index.0, "state": state.to_string() })
         }
-        GENESIS_KIND => {
+        BlockKind::Genesis => {
             let Genesis { cluster, group, .. } = Genesis::from_bytes(payload)?;
             json!({ "cluster": cluster.to_string(), "group": group.0 })
         }
-        _ => return None,
     })
 }
 

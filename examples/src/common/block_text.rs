@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_core::internals::{Commands, SkipDecision, StateDigest};
 use raft_core::{Configuration, LogIndex, Payload};
-use raft_kv::internals::{Caller, GENESIS_KIND, KvCommand, Pair};
+use raft_kv::internals::{BlockKind, Caller, KvCommand, Pair};
 use raft_kv::literal::Literal;
 use raft_kv::store::Operation;
 use raft_typed::internals::{OperationId, client_id};
@@ -29,26 +29,26 @@ pub(crate) enum Content {
 impl Content {
     /// Decodes the payload of a block of this [kind](raft_core::Payload::kind).
     pub(crate) fn of(kind: u8, payload: &[u8]) -> Self {
-        let phrase = match kind {
+        let phrase = match BlockKind::of(kind) {
             // A leader begins its term with an empty block (§8).
-            0 => Some("no-op: first block of a new leader".into()),
-            1 => match SkipDecision::from_payload(payload) {
+            Some(BlockKind::Noop) => Some("no-op: first block of a new leader".into()),
+            Some(BlockKind::Command) => match SkipDecision::from_payload(payload) {
                 Some(SkipDecision::Skip(step)) => Some(format!("an operator skips step {step}")),
                 Some(SkipDecision::ResumeTimers) => Some("an operator resumes the timers".into()),
                 None => return Self::of_commands(payload),
             },
-            2 => Configuration::from_bytes(payload).map(|members| {
+            Some(BlockKind::Configuration) => Configuration::from_bytes(payload).map(|members| {
                 // The leader records the disk of each member that responds, so several blocks may list the same members.
                 let disks = members.members().into_iter().map(|id| members.incarnation(id));
                 let disks = disks.filter(|disk| disk.is_known() && !disk.is_vacant()).count();
                 format!("members {members} (disk ids of {disks})")
             }),
-            3 => StateDigest::from_bytes(payload).map(|digest| {
+            Some(BlockKind::StateDigest) => StateDigest::from_bytes(payload).map(|digest| {
                 let what = if digest.is_dispute() { "the states differ" } else { "digest of the state" };
                 format!("{what} after block {}", digest.index)
             }),
-            GENESIS_KIND => Some("genesis".into()),
-            _ => None,
+            Some(BlockKind::Genesis) => Some("genesis".into()),
+            None => None,
         };
         Self::Internal(phrase.unwrap_or_else(|| format!("{} unreadable bytes of kind {kind}", payload.len())))
     }
