@@ -12,6 +12,8 @@
 //! | `comparison.rs` | decides when the servers compare the digests of their states |
 //! | `digests.rs` | checks this server's state against the results in the log |
 //! | `panics.rs` | lets an operator skip a step in which the state machine panics |
+//! | `skips.rs` | the leader's check of such a decision |
+//! | `stall.rs` | gives up the leadership while the state machine hangs |
 //! | `dry_run.rs` | tries the migrations before a version is activated |
 //! | `backup.rs` | captures a fresh state for a backup |
 //! | `replay.rs` | applies a log without a server |
@@ -27,3 +29,5 @@ pub(crate) mod import;
 pub(crate) mod machine_task;
 pub(crate) mod panics;
 pub(crate) mod replay;
+pub(crate) mod skips;
+pub(crate) mod stall;

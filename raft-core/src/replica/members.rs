@@ -60,12 +60,7 @@ mod preferred;
 mod protocol_28;
 mod rejoin;
 mod removal;
-mod skips;
-mod stall;
 mod stop_check;
-mod trials;
-mod upgrade_check;
-mod versions;
 
 use addresses::Addresses;
 use clocks::VoterClocks;
@@ -74,12 +69,7 @@ use own::records_own_disk;
 use preferred::Preference;
 use rejoin::Rejoin;
 use removal::Removal;
-use skips::PanicReports;
-use stall::TaskTimer;
 use stop_check::StopCheck;
-use trials::Trial;
-use upgrade_check::UpgradeCheck;
-use versions::VersionReports;
 
 /// The state of this module and its submodules. It is not stored, so a restart clears it.
 #[derive(Debug)]
@@ -93,13 +83,7 @@ pub(super) struct Members {
     /// The last token that this server has issued. A response repeats the token of its question.
     last_token: Token,
     addresses: Addresses,
-    versions: VersionReports,
     clocks: VoterClocks,
-    /// Leader only: the last comparison of the states before an activation.
-    upgrade_check: Option<UpgradeCheck>,
-    /// The batch of this server that an older release must decode before it enters the log.
-    trial: Option<Trial>,
-    panics: PanicReports,
     /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
     deferred: Option<(Term, MembershipChange)>,
     /// The number of changes that this server has begun as a leader. It is a part of the leader's version.
@@ -111,7 +95,6 @@ pub(super) struct Members {
     /// Whether a configuration has recorded this disk since the start. A new server replays older configurations that
     /// lack it, and must not take them for its removal.
     was_member: bool,
-    task: TaskTimer,
 }
 
 impl Members {
@@ -124,11 +107,7 @@ impl Members {
             reached_at: BTreeMap::new(),
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             addresses: Addresses::new(node),
-            versions: VersionReports::default(),
             clocks: VoterClocks::default(),
-            upgrade_check: None,
-            trial: None,
-            panics: PanicReports::default(),
             deferred: None,
             changes: 0,
             preference: Preference::default(),
@@ -136,12 +115,11 @@ impl Members {
             rejoin: Rejoin::new(rejoin),
             has_reported_lost_disk: false,
             was_member,
-            task: TaskTimer::default(),
         }
     }
 
     /// Returns a token that this server has never used, also not before a restart.
-    const fn next_token(&mut self) -> Token {
+    pub(super) const fn next_token(&mut self) -> Token {
         self.last_token.sequence = self.last_token.sequence.saturating_add(1);
         self.last_token
     }
@@ -449,7 +427,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns `true` in one tick per heartbeat interval, in any role.
-    fn is_heartbeat_due(&self) -> bool {
+    pub(super) fn is_heartbeat_due(&self) -> bool {
         self.node.now().is_multiple_of(self.node.config().heartbeat_ticks.into())
     }
 

@@ -14,7 +14,7 @@
 //! command is on its way. A new cluster begins with the newest version, and migrates its initial state from version 1
 //! on. So it needs no activation, and an application has one path to each schema.
 //!
-//! `replica/members/versions.rs` has the leader's decision, and `apply_state.rs` its effect.
+//! `replica/upgrades/versions.rs` has the leader's decision, and `apply_state.rs` its effect.
 
 use alloc::vec::Vec;
 use core::fmt;

@@ -40,7 +40,7 @@ pub(crate) struct Comparisons {
     asked: BTreeSet<LogIndex>,
     /// The last digest that this server has computed, kept for a repeated request.
     last_report: Option<StateReport>,
-    /// The last entry whose whole digest the leader has asked for (`members/upgrade_check.rs`).
+    /// The last entry whose whole digest the leader has asked for (`upgrades/upgrade_check.rs`).
     whole_asked: Option<LogIndex>,
     /// That digest, once it is computed.
     whole: Option<Digest>,

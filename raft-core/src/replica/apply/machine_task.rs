@@ -230,7 +230,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.announce_skips(skipped_before);
 
-        // The timer detects a state machine that is slow or hangs (`members/stall.rs`).
+        // The timer detects a state machine that is slow or hangs (`apply/stall.rs`).
         let last_entry = match &task.work {
             TaskWork::Apply(_, Ok(commit)) => commit.last,
             TaskWork::Restore(meta, _) => meta.last_included_index,

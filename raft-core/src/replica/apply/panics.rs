@@ -8,7 +8,7 @@
 //! 2. The next run rebuilds the state, but stops before that entry ([`Config::panic`](crate::Config::panic)). The
 //!    server is *blocked*: it refuses reads and writes, but still votes and replicates.
 //! 3. An operator requests to skip the step. The leader checks that no server has applied it, and appends a
-//!    [`SkipDecision`] (`members/skips.rs`).
+//!    [`SkipDecision`] (`apply/skips.rs`).
 //! 4. Once that is committed, each server applies the entry without the step.
 //!
 //! A decision follows the entry that it is about. So a server tracks the decisions in its whole log, and does not apply
@@ -22,6 +22,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::machine_task::WaitingWork;
+use super::skips::PanicReports;
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -44,6 +45,7 @@ pub(crate) struct Panics {
     pub(crate) decisions: BTreeMap<LogIndex, SkipDecision>,
     /// A state digest in the log proves that a server has applied all entries up to this one.
     pub(crate) applied_elsewhere: LogIndex,
+    pub(super) reports: PanicReports,
 }
 
 impl Panics {

@@ -9,6 +9,7 @@
 //! receiver keeps such a *contact* for a while.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -88,6 +89,12 @@ impl Addresses {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Makes a server reachable that a request is about to add.
+    pub(in crate::replica) fn record_new_server(&mut self, id: NodeId, address: String) {
+        let contact = Contact { id, address, added_at: LogIndex(0) };
+        self.members.addresses.contacts.insert(&contact, false, self.node.now());
+    }
+
     /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers
     /// that have recently contacted it or were removed. The replica passes them to [`Transport::set_peers`].
     #[must_use]
@@ -185,7 +192,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the address of a server in the form in which a message carries it.
-    pub(super) fn contact(&self, id: NodeId) -> Option<Contact> {
+    pub(in crate::replica) fn contact(&self, id: NodeId) -> Option<Contact> {
         let PeerAddress { address, source } = self.address_of(id)?;
         // Index 0 stands for an address that is not from an `add` in the log.
         let added_at = if let AddressSource::Log(index) = source { index } else { LogIndex(0) };
@@ -339,7 +346,7 @@ const CONTACT_TIMEOUTS: u64 = 16;
 mod tests {
     use super::*;
 
-    fn contact(id: u32, address: &str, added_at: u64) -> Contact {
+    pub(in crate::replica) fn contact(id: u32, address: &str, added_at: u64) -> Contact {
         Contact { id: NodeId(id), address: address.into(), added_at: LogIndex(added_at) }
     }
 

@@ -80,7 +80,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Greets all members, whose responses show their protocols. A server that was rolled back to 0.4.0 doesn't greet
     /// by itself.
-    pub(super) fn ask_for_protocols(&mut self) {
+    pub(in crate::replica) fn ask_for_protocols(&mut self) {
         let id = self.node.id();
         for member in self.node.configuration().members().into_iter().filter(|member| *member != id) {
             self.send(self.node.opening_greeting(member));
@@ -97,15 +97,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether release 0.4.0 has founded this cluster, or was last seen on a member. This doesn't wait for a silent
     /// member, which may never have run.
-    pub(super) fn may_return_to_0_4(&self) -> bool {
+    pub(in crate::replica) fn may_return_to_0_4(&self) -> bool {
         let is_older = |id: NodeId| self.node.has_greeted(id) && !self.node.speaks_29(id);
         self.node.was_founded_by_0_4() || self.node.configuration().members().into_iter().any(is_older)
     }
 
     /// Checks that all members have shown their protocols for this activation. Since an earlier greeting, a member may
     /// have been upgraded or rolled back.
-    pub(super) fn check_protocols_are_known(&self) -> Result<(), Refusal> {
-        let asked = self.members.versions.protocols_asked;
+    pub(in crate::replica) fn check_protocols_are_known(&self) -> Result<(), Refusal> {
+        let asked = self.upgrades.versions.protocols_asked;
         let is_unknown =
             |id: &NodeId| *id != self.node.id() && asked.is_none_or(|tick| !self.node.knows_protocol_since(*id, tick));
         let unknown = self.node.configuration().members().into_iter().find(is_unknown);
@@ -113,7 +113,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Whether all members are known to be able to adopt the new rules.
-    pub(super) fn all_support_new_rules(&self) -> bool {
+    pub(in crate::replica) fn all_support_new_rules(&self) -> bool {
         self.node.configuration().members().into_iter().all(|id| self.node.speaks_29(id))
     }
 

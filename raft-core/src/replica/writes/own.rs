@@ -51,7 +51,7 @@ pub(crate) struct OwnWrites {
     /// The number of the oldest batch in `sent`, or of the next one if that is empty. No earlier batch is sent again.
     floor: u64,
     /// Whether an unsent batch must pass a *trial*, in which a member with an older release decodes it
-    /// (`members/trials.rs`).
+    /// (`upgrades/trials.rs`).
     pub(crate) needs_trials: bool,
     /// The number of batches at the front of `unsent` whose trial has begun. They accept no more commands.
     trials_begun: usize,

@@ -113,13 +113,13 @@ pub(crate) enum Content {
     /// Asks the leader to compare the states, and to append a digest entry that covers this entry.
     AskDigestEntry(LogIndex),
     /// The sender's state machine has panicked in this step, and the sender awaits an operator's decision
-    /// (`replica/members/skips.rs`).
+    /// (`replica/apply/skips.rs`).
     Blocked(ApplyStep),
-    /// Asks an older release to decode the payload of a batch (`replica/members/trials.rs`).
+    /// Asks an older release to decode the payload of a batch (`replica/upgrades/trials.rs`).
     Trial(Token, Bytes),
     /// The response to `Trial`: the positions of the commands that the sender cannot decode.
     Tried(Token, Vec<usize>),
-    /// The leader asks for both halves of the digest after this entry (`replica/members/upgrade_check.rs`).
+    /// The leader asks for both halves of the digest after this entry (`replica/upgrades/upgrade_check.rs`).
     AskWholeDigest(LogIndex),
     /// The response to `AskWholeDigest`. It has no digest if the sender has passed the entry.
     WholeDigest(LogIndex, Option<Digest>),

@@ -686,11 +686,11 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("Event::Receiving(peer) => self.on_receiving(peer),", "Event::Receiving(peer) if self.now == 0 => self.on_receiving(peer),\n            Event::Receiving(_) => {}"),
         SeededBug::new("ActivatedWithOldMembers", "V2")
             .effect("A leader activates a version that only it supports: the other members stop.")
-            .in_file("raft-core/src/replica/members/versions.rs")
+            .in_file("raft-core/src/replica/upgrades/versions.rs")
             .replace(".try_for_each(|id| self.check_support(id, version))?;", ".for_each(drop);"),
         SeededBug::new("ActivatedWithOtherStates", "V4")
             .effect("A leader compares only commands and replies before an activation: the cluster stops after it.")
-            .in_file("raft-core/src/replica/members/upgrade_check.rs")
+            .in_file("raft-core/src/replica/upgrades/upgrade_check.rs")
             .replace("if digest != expected {", "if digest.command_half() != expected.command_half() {"),
         SeededBug::new("StateDigestIgnored", "I12")
             .effect("A server whose state differs from the majority's continues: it answers from a wrong state.")
@@ -811,7 +811,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.activate(id, event.revision);", "self.activate(id, event.revision + 1);"),
         SeededBug::new("StalledLeaderStays", "A6")
             .effect("A leader whose state machine hangs keeps its leadership: no timer fires, and its clients wait.")
-            .in_file("raft-core/src/replica/members/stall.rs")
+            .in_file("raft-core/src/replica/apply/stall.rs")
             .replace("self.handle(Event::TransferLeadership(target));", ""),
         SeededBug::new("MessageForNextGroup", "I25")
             .effect("A host passes the messages of a closed group to the next open one.")

@@ -25,7 +25,7 @@ use crate::types::{Entry, LogIndex, NodeId};
 
 /// The leader's record of the members that are blocked.
 #[derive(Debug, Default)]
-pub(super) struct PanicReports {
+pub(in crate::replica) struct PanicReports {
     /// The step of each blocked member, with the tick at which it was received. A report expires after an election
     /// timeout.
     reports: BTreeMap<NodeId, (ApplyStep, u64)>,
@@ -35,9 +35,9 @@ pub(super) struct PanicReports {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Drops expired reports. A blocked follower repeats its own report once per heartbeat interval.
-    pub(super) fn tick_panic_reports(&mut self) {
+    pub(in crate::replica) fn tick_panic_reports(&mut self) {
         let lifetime = self.election_timeouts(1);
-        let PanicReports { reports, leading_ticks } = &mut self.members.panics;
+        let PanicReports { reports, leading_ticks } = &mut self.panics.reports;
         reports.retain(|_, (_, received)| self.node.now().saturating_sub(*received) < lifetime);
         *leading_ticks = if self.node.as_leader().is_some() { leading_ticks.saturating_add(1) } else { 0 };
 
@@ -51,14 +51,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Records that a member is blocked at this step.
-    pub(super) fn on_panic_report(&mut self, from: NodeId, step: ApplyStep) {
+    pub(in crate::replica) fn on_panic_report(&mut self, from: NodeId, step: ApplyStep) {
         if self.node.configuration().is_member(from) {
-            self.members.panics.reports.insert(from, (step, self.node.now()));
+            self.panics.reports.reports.insert(from, (step, self.node.now()));
         }
     }
 
     /// Checks on the leader that it may append this decision.
-    pub(super) fn check_decision(&self, decision: SkipDecision) -> Result<SkipDecision, Refusal> {
+    pub(in crate::replica) fn check_decision(&self, decision: SkipDecision) -> Result<SkipDecision, Refusal> {
         match decision {
             SkipDecision::Skip(step) => self.check_skip(step)?,
             SkipDecision::ResumeTimers => self.check_resumption()?,
@@ -119,7 +119,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let blocked_at = if id == self.node.id() {
             self.blocked_at()
         } else {
-            self.members.panics.reports.get(&id).map(|(step, _)| *step)
+            self.panics.reports.reports.get(&id).map(|(step, _)| *step)
         };
         blocked_at == Some(step)
     }
@@ -129,7 +129,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let ticks = self.node.config().election_timeout_ticks.saturating_mul(SILENT_TIMEOUTS);
         let follower = self.node.as_leader().and_then(|leader| leader.follower(id));
         // A new leader has not waited long enough for responses to tell.
-        self.members.panics.leading_ticks >= ticks
+        self.panics.reports.leading_ticks >= ticks
             && follower.is_some_and(|its| !its.has_responded_within(ticks, self.node.now()))
     }
 

@@ -29,7 +29,7 @@ use crate::types::message::cluster_request::{Content, Token};
 
 /// A batch that awaits the response of an older release.
 #[derive(Debug)]
-pub(super) struct Trial {
+pub(in crate::replica) struct Trial {
     token: Token,
     /// The encoded batch.
     payload: Bytes,
@@ -47,18 +47,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.own_writes.needs_trials = !receivers.is_empty() || self.awaits_versions();
         if receivers.is_empty() {
             // No older release is left to respond: it was upgraded, or is down.
-            self.members.trial = None;
+            self.upgrades.trial = None;
             return;
         }
 
-        if self.members.trial.is_none() {
+        if self.upgrades.trial.is_none() {
             let Some((payload, requests)) = self.own_writes.begin_trial() else { return };
             // Tick 0 makes the first copy due at once.
-            self.members.trial = Some(Trial { token: self.members.next_token(), payload, requests, due: 0 });
+            self.upgrades.trial = Some(Trial { token: self.members.next_token(), payload, requests, due: 0 });
         }
 
         // Messages may be lost, so the batch is repeated until the first response.
-        let Some(trial) = self.members.trial.as_mut().filter(|trial| trial.due <= self.node.now()) else { return };
+        let Some(trial) = self.upgrades.trial.as_mut().filter(|trial| trial.due <= self.node.now()) else { return };
         trial.due = self.node.now().saturating_add(self.node.config().retry_ticks(trial.payload.len()).into());
         let content = Content::Trial(trial.token, trial.payload.clone());
         for to in receivers {
@@ -75,12 +75,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Ends the trial: refuses the commands at the `failed` positions, and releases the rest of the batch.
-    pub(super) fn on_tried(&mut self, from: NodeId, token: Token, failed: &[usize]) {
+    pub(in crate::replica) fn on_tried(&mut self, from: NodeId, token: Token, failed: &[usize]) {
         // The sender may have been upgraded in the meantime. Its response then proves nothing about the older release.
         if !self.members_with_oldest_release().contains(&from) {
             return;
         }
-        let Some(trial) = self.members.trial.take_if(|trial| trial.token == token) else { return };
+        let Some(trial) = self.upgrades.trial.take_if(|trial| trial.token == token) else { return };
 
         // A position has no request if that was cancelled.
         let refused: BTreeSet<_> = failed.iter().filter_map(|position| *trial.requests.get(*position)?).collect();

@@ -27,7 +27,7 @@ use crate::types::{LogIndex, NodeId};
 
 /// Measures the running task of the state machine.
 #[derive(Debug, Default)]
-pub(super) struct TaskTimer {
+pub(in crate::replica) struct TaskTimer {
     /// The last applied entry after the task.
     last: LogIndex,
     /// The ticks since the task began. They also count after its end, so they only have a meaning while it runs.
@@ -43,12 +43,12 @@ pub(super) struct TaskTimer {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Starts to measure a task that applies the entries up to `last`.
     pub(crate) fn start_task_timer(&mut self, last: LogIndex) {
-        self.members.task = TaskTimer { last, ..TaskTimer::default() };
+        self.task_timer = TaskTimer { last, ..TaskTimer::default() };
     }
 
     /// Whether the running task has taken too long, or a panic has blocked the state machine.
-    pub(super) fn is_stalled(&self) -> bool {
-        let hangs = self.is_machine_away() && self.members.task.ticks >= self.election_timeouts(STALL_TIMEOUTS);
+    pub(in crate::replica) fn is_stalled(&self) -> bool {
+        let hangs = self.is_machine_away() && self.task_timer.ticks >= self.election_timeouts(STALL_TIMEOUTS);
         hangs || self.blocked_at().is_some()
     }
 
@@ -56,14 +56,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// A stalled state machine does not count: the followers continue without it.
     pub(crate) fn is_behind(&self) -> bool {
-        self.is_machine_away() && self.members.task.ticks >= self.election_timeouts(1) && !self.is_stalled()
+        self.is_machine_away() && self.task_timer.ticks >= self.election_timeouts(1) && !self.is_stalled()
     }
 
     /// Advances the timer of the task. A stalled leader asks its followers for their health once per heartbeat
     /// interval.
-    pub(super) fn tick_stall(&mut self) {
+    pub(in crate::replica) fn tick_stall(&mut self) {
         let is_leader = self.node.as_leader().is_some();
-        let task = &mut self.members.task;
+        let task = &mut self.task_timer;
         task.ticks = task.ticks.saturating_add(1);
         task.leaderless_ticks = if self.node.leader().is_none() { task.leaderless_ticks.saturating_add(1) } else { 0 };
         if is_leader {
@@ -86,9 +86,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Transfers the leadership of a stalled server to `target`, if its report shows that it has applied the entry at
     /// which this server is stuck.
-    pub(super) fn transfer_if_overtaken(&mut self, target: NodeId, health: &Health) {
+    pub(in crate::replica) fn transfer_if_overtaken(&mut self, target: NodeId, health: &Health) {
         let panicked_at = self.blocked_at().map(|step| step.index);
-        let stuck_at = panicked_at.unwrap_or(self.members.task.last);
+        let stuck_at = panicked_at.unwrap_or(self.task_timer.last);
         let is_overtaken = self.is_stalled() && health.applied.is_some_and(|applied| applied >= stuck_at);
         if !is_overtaken || self.node.transfer_refusal(target).is_some() {
             return;
@@ -97,7 +97,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The first such report sets the time of the transfer. A slow command may be just about to finish here too, so
         // the task gets the same time again. After a panic, waiting does not help.
         let pause = self.election_timeouts(STALL_TIMEOUTS);
-        let task = &mut self.members.task;
+        let task = &mut self.task_timer;
         let first_due = if panicked_at.is_some() { 0 } else { task.leading_ticks.saturating_mul(2) };
         let due = *task.transfer_at.get_or_insert(first_due);
         if task.leading_ticks < due {
@@ -111,10 +111,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Whether this server drops the message, because it is stalled and the message could make it a candidate.
-    pub(super) fn declines_election(&self, body: &Body) -> bool {
+    pub(in crate::replica) fn declines_election(&self, body: &Body) -> bool {
         matches!(body, Body::TimeoutNow | Body::PreVoteResponse(..))
             && self.is_stalled()
-            && self.members.task.leaderless_ticks < self.election_timeouts(DECLINE_TIMEOUTS)
+            && self.task_timer.leaderless_ticks < self.election_timeouts(DECLINE_TIMEOUTS)
     }
 }
 

@@ -23,7 +23,7 @@ use crate::types::{Digest, LogIndex, NodeId, Term};
 
 /// The whole digests that a leader has collected for one entry.
 #[derive(Debug)]
-pub(super) struct UpgradeCheck {
+pub(in crate::replica) struct UpgradeCheck {
     term: Term,
     index: LogIndex,
     /// The tick of the last question.
@@ -42,7 +42,7 @@ struct Report {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks on the leader that all members have recently reported equal states.
-    pub(super) fn check_equal_states(&self) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_equal_states(&self) -> Result<(), Refusal> {
         if !self.limits.compares_states() {
             return Ok(());
         }
@@ -63,18 +63,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Asks the members whose digests are missing. Begins a new check if the current one cannot get a result.
-    pub(super) fn ask_for_whole_digests(&mut self) {
+    pub(in crate::replica) fn ask_for_whole_digests(&mut self) {
         let members = self.node.configuration().members();
         // If all have responded and a digest is still missing, a member has passed the entry. A new check waits for all
         // responses, so that the digests of a slow member do not pile up.
         if self.current_upgrade_check().is_none() || members.iter().all(|id| self.upgrade_report(*id).is_some()) {
-            self.members.upgrade_check = None;
+            self.upgrades.upgrade_check = None;
         }
         let term = self.node.current_term();
         let index = self.node.log().last().index;
         let now = self.node.now();
         let new = UpgradeCheck { term, index, last_asked: now, reports: BTreeMap::new() };
-        let check = self.members.upgrade_check.get_or_insert(new);
+        let check = self.upgrades.upgrade_check.get_or_insert(new);
         check.last_asked = now;
 
         let index = check.index;
@@ -95,7 +95,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         index: LogIndex,
         digest: Option<Digest>,
     ) {
-        if let Some(check) = &mut self.members.upgrade_check
+        if let Some(check) = &mut self.upgrades.upgrade_check
             && check.index == index
             && self.node.configuration().is_member(from)
         {
@@ -109,7 +109,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Returns the last check, unless it has expired or is from an earlier term.
     fn current_upgrade_check(&self) -> Option<&UpgradeCheck> {
-        let check = self.members.upgrade_check.as_ref()?;
+        let check = self.upgrades.upgrade_check.as_ref()?;
         let is_current = check.term == self.node.current_term() && !self.is_older(check.last_asked, CHECK_TIMEOUTS);
         if is_current { Some(check) } else { None }
     }

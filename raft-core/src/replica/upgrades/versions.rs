@@ -25,14 +25,14 @@ use crate::traits::transport::Transport;
 use crate::types::entry::batch::{Batch, Stamp};
 use crate::types::entry::skip::MachineCall;
 use crate::types::error::{Obstacle, Refusal};
-use crate::types::message::cluster_request::{ClusterRequest, Contact, Content};
+use crate::types::message::cluster_request::{ClusterRequest, Content};
 use crate::types::notice::Notice;
 use crate::types::version::{PendingUpgrade, Versions};
 use crate::types::{Entry, LogIndex, NodeId};
 
 /// The versions that other servers have reported.
 #[derive(Debug, Default)]
-pub(super) struct VersionReports {
+pub(in crate::replica) struct VersionReports {
     /// The versions of each server, with the tick at which they were received.
     reports: BTreeMap<NodeId, (Versions, u64)>,
     /// The servers that are to be added, and have not responded, with the ticks of the first and the last question.
@@ -42,7 +42,7 @@ pub(super) struct VersionReports {
     /// The tick of the last change of the leader.
     leader_changed: u64,
     /// The tick at which this leader has first asked for the members' protocols for an activation (`protocol_28.rs`).
-    pub(super) protocols_asked: Option<u64>,
+    pub(in crate::replica) protocols_asked: Option<u64>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -52,7 +52,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the version of this server's state. It is behind the active one while a task migrates.
-    pub(super) fn migrated_version(&self) -> u32 {
+    pub(in crate::replica) fn migrated_version(&self) -> u32 {
         self.facts.version.max(1)
     }
 
@@ -64,7 +64,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Returns the outcome of an activation that ends now, if this server has the entry that activates `version`, or a
     /// leader has confirmed it. It must not suggest that nothing was done.
-    pub(super) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
+    pub(in crate::replica) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
         if version <= self.migrated_version() {
             return Some(Outcome::Done);
         }
@@ -95,7 +95,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         let own = self.facts.versions;
         let mut version = self.node.config().initial_version.unwrap_or(own.newest).min(own.newest);
-        for (id, (versions, _)) in &self.members.versions.reports {
+        for (id, (versions, _)) in &self.upgrades.versions.reports {
             if self.node.configuration().is_member(*id) {
                 version = version.min(versions.newest);
             }
@@ -129,8 +129,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Reacts to a change of the leader: begins a new wait for the reports that are missing, and asks for them.
     pub(in crate::replica) fn renew_version_reports(&mut self) {
-        self.members.versions.activation = LogIndex(0);
-        self.members.versions.leader_changed = self.node.now();
+        self.upgrades.versions.activation = LogIndex(0);
+        self.upgrades.versions.leader_changed = self.node.now();
         if self.awaits_versions() {
             self.ask_for_versions();
         }
@@ -140,21 +140,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// server that has stopped (`trials.rs`).
     pub(in crate::replica) fn forget_older_release(&mut self, peer: NodeId) {
         let own = self.facts.versions;
-        self.members.versions.reports.retain(|id, (versions, _)| *id != peer || versions.newest >= own.newest);
+        self.upgrades.versions.reports.retain(|id, (versions, _)| *id != peer || versions.newest >= own.newest);
     }
 
     /// Returns the members that must decode a batch before it enters the log (`trials.rs`).
     ///
     /// Of the members that have reported an older release than this server's, these have the oldest one that still
     /// supports the active version.
-    pub(super) fn members_with_oldest_release(&self) -> Vec<NodeId> {
+    pub(in crate::replica) fn members_with_oldest_release(&self) -> Vec<NodeId> {
         if !self.may_activate() {
             return Vec::new();
         }
 
         // A release is identified by the newest version that it supports.
         let older_versions = self.active_version()..self.facts.versions.newest;
-        let releases = self.members.versions.reports.iter().map(|(id, (versions, _))| (*id, versions.newest));
+        let releases = self.upgrades.versions.reports.iter().map(|(id, (versions, _))| (*id, versions.newest));
         let older =
             releases.filter(|(id, newest)| older_versions.contains(newest) && self.node.configuration().is_member(*id));
         let oldest = older.clone().map(|(_, newest)| newest).min();
@@ -165,30 +165,30 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// After a start or a partition, this server lacks reports. It waits for them for an election timeout, once it has
     /// a leader.
-    pub(super) fn awaits_versions(&self) -> bool {
-        let VersionReports { reports, leader_changed, .. } = &self.members.versions;
+    pub(in crate::replica) fn awaits_versions(&self) -> bool {
+        let VersionReports { reports, leader_changed, .. } = &self.upgrades.versions;
         self.may_activate()
             && self.node.now().saturating_sub(*leader_changed) < self.election_timeouts(1)
             && self.node.configuration().members().iter().any(|id| *id != self.node.id() && !reports.contains_key(id))
     }
 
     /// Records the versions in a cluster message. The limit of reports does not apply to members.
-    pub(super) fn record_versions(&mut self, from: NodeId, versions: Versions) {
-        self.members.versions.asked.remove(&from);
-        let reports = &mut self.members.versions.reports;
+    pub(in crate::replica) fn record_versions(&mut self, from: NodeId, versions: Versions) {
+        self.upgrades.versions.asked.remove(&from);
+        let reports = &mut self.upgrades.versions.reports;
         if reports.len() < REPORTS_MAX || self.node.configuration().is_member(from) {
             reports.insert(from, (versions, self.node.now()));
         }
     }
 
     /// Drops expired reports, and asks for new ones during an upgrade.
-    pub(super) fn tick_versions(&mut self) {
+    pub(in crate::replica) fn tick_versions(&mut self) {
         let now = self.node.now();
         let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
-        self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
+        self.upgrades.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         // Without a recent question, the request to add a server has ended. A later request restarts the wait.
-        self.members.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
-        self.members.versions.protocols_asked.take_if(|asked| now.saturating_sub(*asked) >= lifetime);
+        self.upgrades.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
+        self.upgrades.versions.protocols_asked.take_if(|asked| now.saturating_sub(*asked) >= lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
         // heartbeat does.
@@ -212,7 +212,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Checks on the leader that all members support `version`, and have the same state.
-    pub(super) fn check_activation(&self, version: u32) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_activation(&self, version: u32) -> Result<(), Refusal> {
         if version <= self.active_version() {
             return Err(Refusal::Unchanged);
         }
@@ -232,10 +232,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Appends the entry that activates `version`: a batch without commands.
-    pub(super) fn activate(&mut self, version: u32) {
+    pub(in crate::replica) fn activate(&mut self, version: u32) {
         let stamp = Stamp { version, activates: true, adopts_new_rules: self.all_support_new_rules(), ..self.stamp() };
-        self.members.versions.activation = self.node.log().last().index.next();
-        self.members.versions.protocols_asked = None;
+        self.upgrades.versions.activation = self.node.log().last().index.next();
+        self.upgrades.versions.protocols_asked = None;
         self.notice(Notice::Activating { version });
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
     }
@@ -243,9 +243,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks on the leader that a new member supports the active version. A server can be added before it runs: at
     /// once with version 1, for which no release is too old, and otherwise after it has not responded for
     /// [`discovery_ticks`](crate::Config::discovery_ticks), in which the transport can connect.
-    pub(super) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
-        let waited = self.members.versions.asked.get(&id).map(|asked| self.node.now().saturating_sub(asked.start));
+        let waited = self.upgrades.versions.asked.get(&id).map(|asked| self.node.now().saturating_sub(asked.start));
         let is_silent = waited.is_some_and(|ticks| ticks >= self.node.config().discovery_ticks.into());
         match self.check_support(id, self.active_version()) {
             Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 || is_silent => Ok(()),
@@ -255,11 +255,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Makes sure that the retry of a request finds a new report, if the request was refused for the versions or the
     /// state of a server.
-    pub(super) fn ask_again(&mut self, request: &ClusterRequest, refusal: Refusal) {
+    pub(in crate::replica) fn ask_again(&mut self, request: &ClusterRequest, refusal: Refusal) {
         match refusal {
             // The operator may upgrade the new member before its report expires.
             Refusal::UnsupportedVersion { id, .. } if request.address_of_added(id).is_some() => {
-                self.members.versions.reports.remove(&id);
+                self.upgrades.versions.reports.remove(&id);
             }
             // The refusal names only the first of the new servers. The waits for all of them must run together.
             Refusal::UnknownVersions { .. } if let ClusterRequest::SetMembers(change) = request => {
@@ -272,9 +272,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // The member has reported its versions, so only its protocol is unknown.
             Refusal::UnknownVersions { id }
                 if matches!(request, ClusterRequest::Activate { .. })
-                    && self.members.versions.reports.contains_key(&id) =>
+                    && self.upgrades.versions.reports.contains_key(&id) =>
             {
-                self.members.versions.protocols_asked.get_or_insert(self.node.now());
+                self.upgrades.versions.protocols_asked.get_or_insert(self.node.now());
                 self.ask_for_protocols();
             }
             Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
@@ -289,9 +289,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // question tells `check_new_member` when to stop waiting.
         if let Some(address) = request.address_of_added(id) {
             let now = self.node.now();
-            let contact = Contact { id, address, added_at: LogIndex(0) };
-            self.members.addresses.contacts.insert(&contact, false, now);
-            let asked = &mut self.members.versions.asked;
+            self.record_new_server(id, address);
+            let asked = &mut self.upgrades.versions.asked;
             if asked.len() < REPORTS_MAX || asked.contains_key(&id) {
                 asked.entry(id).or_insert(now..now).end = now;
             }
@@ -302,13 +301,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks that the active version is certain. It is not while the log may have an activation that is not applied
     /// yet.
     fn check_no_activation(&self) -> Result<(), Refusal> {
-        let is_certain = !self.may_activate() || self.has_applied_as_leader(self.members.versions.activation);
+        let is_certain = !self.may_activate() || self.has_applied_as_leader(self.upgrades.versions.activation);
         if is_certain { Ok(()) } else { Err(Refusal::ChangeInProgress) }
     }
 
     /// Checks that server `id` supports `version`, by its last report.
     fn check_support(&self, id: NodeId, version: u32) -> Result<(), Refusal> {
-        let reported = || self.members.versions.reports.get(&id).map(|(versions, _)| *versions);
+        let reported = || self.upgrades.versions.reports.get(&id).map(|(versions, _)| *versions);
         let versions = if id == self.node.id() { Some(self.facts.versions) } else { reported() };
         let versions = versions.ok_or(Refusal::UnknownVersions { id })?;
         if versions.contains(version) { Ok(()) } else { Err(Refusal::UnsupportedVersion { id, version }) }
