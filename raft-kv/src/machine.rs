@@ -156,8 +156,8 @@ impl KvMachine {
         self.store.status()
     }
 
-    /// Returns whether a watch from this revision may continue after a proof, even if the history is shorter. That never
-    /// holds before a revision that a client has compacted.
+    /// Returns whether a watch from this revision may continue after a proof, even if the history is shorter. That
+    /// never holds before a revision that a client has compacted.
     #[must_use]
     #[doc(hidden)]
     pub fn may_resume_from(&self, revision: u64) -> bool {

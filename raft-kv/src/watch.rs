@@ -286,8 +286,8 @@ impl WatchRead {
         Ok(page)
     }
 
-    /// Begins or continues the proof that the watch has no events in the revisions that the history has lost. Returns an
-    /// empty page, which moves the watch once the proof is complete, or `None` if the proof fails.
+    /// Begins or continues the proof that the watch has no events in the revisions that the history has lost. Returns
+    /// an empty page, which moves the watch once the proof is complete, or `None` if the proof fails.
     #[cold]
     fn skip_gap(&mut self, source: &impl EventSource, proof: Option<Box<GapProof>>) -> Option<EventPage> {
         let proof = proof.map_or_else(|| GapProof::new(&self.unread, self.filter), |proof| *proof);

@@ -2,7 +2,8 @@
 //!
 //! Our options with the most similar spelling often have another purpose, so these never get clap's suggestion.
 
-/// Returns the advice for an option of the etcd server, such as `listen-client-urls`. `None` if etcd has no such option.
+/// Returns the advice for an option of the etcd server, such as `listen-client-urls`. `None` if etcd has no such
+/// option.
 pub(crate) fn of_server(name: &str) -> Option<String> {
     let has_no_equivalent = || SERVER_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     let advice = find(SERVER, name).or_else(|| has_no_equivalent().then_some("it has no equivalent, so remove it"))?;

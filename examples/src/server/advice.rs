@@ -44,8 +44,8 @@ fn short_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
     })
 }
 
-/// Reports that the list of servers has one that is not a member. The servers compare their lists only until the cluster
-/// exists, so a server that starts later is not refused for that.
+/// Reports that the list of servers has one that is not a member. The servers compare their lists only until the
+/// cluster exists, so a server that starts later is not refused for that.
 pub(super) fn long_list_hint(shared: &SharedArgs, status: &Status) -> Option<String> {
     // A number of servers cannot leave out a removed one, unless that is the last.
     let (option, listed) = if shared.peers().is_empty() {

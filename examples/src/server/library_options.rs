@@ -55,6 +55,6 @@ fn listen_address(args: &ServerArgs, own: &str) -> Result<SocketAddr, String> {
 
 const PORT_CLIENTS_MAX: usize = 10_000;
 
-/// The election timeout grows by this many delays. An election needs four messages in sequence: pre-vote, vote, and their
-/// responses.
+/// The election timeout grows by this many delays. An election needs four messages in sequence: pre-vote, vote, and
+/// their responses.
 const DELAYS_PER_ELECTION: u32 = 6;

@@ -48,8 +48,8 @@ fn memory_bytes() -> Option<u64> {
     limit.into_iter().chain(system::memory_bytes()).min()
 }
 
-/// Less than half of the memory, because the clients, a running snapshot and the allocator need the rest. `None` if the system reports
-/// no size.
+/// Less than half of the memory, because the clients, a running snapshot and the allocator need the rest. `None` if the
+/// system reports no size.
 fn default_quota() -> Option<u64> {
     Some(memory_bytes()? / 5 * 2)
 }

@@ -55,8 +55,8 @@ pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Ve
     encode_command_after(&[], command)
 }
 
-/// Encodes the command that gives a machine from [`Typed::without_initial_state`](crate::Typed::without_initial_state) its state. Only the first such
-/// command in the log has an effect. The state must not be larger than 2 MiB.
+/// Encodes the command that gives a machine from [`Typed::without_initial_state`](crate::Typed::without_initial_state)
+/// its state. Only the first such command in the log has an effect. The state must not be larger than 2 MiB.
 pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::new();
     state::write(state, Order::Ignored, state::state_hash(state, Order::Ignored), &mut encoded)

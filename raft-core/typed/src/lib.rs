@@ -105,8 +105,8 @@
 //!   indirect if it's an element, key or value of a collection, or the content of a `Box`, `Arc` or `Cow`. Its
 //!   fields aren't indirect, and neither is the state itself.
 //!
-//! If your own code copies a set into a string or a `Vec<u8>`, sort the copy. Otherwise, equal states can have different
-//! hashes.
+//! If your own code copies a set into a string or a `Vec<u8>`, sort the copy. Otherwise, equal states can have
+//! different hashes.
 //!
 //! A field in the state counts as absent if it's zero, `false`, `None` or empty. The bit pattern of a NaN isn't
 //! compared.

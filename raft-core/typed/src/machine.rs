@@ -52,9 +52,10 @@ impl<A: Application> Typed<A> {
         }
     }
 
-    /// Creates a machine that takes its [initial state](crate::encode_initial_state) from the log. That state is the same on
-    /// every server and at every start, even if the program builds it from a clock or from local settings. Until it
-    /// arrives, each reply is [`TypedError::NoInitialState`](crate::TypedError::NoInitialState). `placeholder` has no effect.
+    /// Creates a machine that takes its [initial state](crate::encode_initial_state) from the log. That state is the
+    /// same on every server and at every start, even if the program builds it from a clock or from local settings.
+    /// Until it arrives, each reply is [`TypedError::NoInitialState`](crate::TypedError::NoInitialState). `placeholder`
+    /// has no effect.
     pub const fn without_initial_state(placeholder: A) -> Self {
         let mut machine = Self::new(placeholder);
         machine.needs_initial_state = true;
@@ -138,8 +139,8 @@ impl<A: Application> StateMachine for Typed<A> {
         state::with_header(frozen, &(self.command_digest.hash, self.version))
     }
 
-    /// Takes a snapshot, which has none of the deleted data that is still in the log. The server can't read a backup back
-    /// to verify it, so this does that in memory before it passes on any bytes.
+    /// Takes a snapshot, which has none of the deleted data that is still in the log. The server can't read a backup
+    /// back to verify it, so this does that in memory before it passes on any bytes.
     fn backup(&self) -> Option<(Digest, FrozenState)> {
         let digest = self.digest();
         let snapshot = self.snapshot();

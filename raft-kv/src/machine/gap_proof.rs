@@ -6,15 +6,15 @@
 //! ```
 //!
 //! If a key changed in the gap, then its last change there has left a trace. After a write, the record that the key had
-//! at the end of the gap has the revision of that write. That record is still the current one, or it's the old record of
-//! the key's first change in the history. After a deletion, the key has a tombstone (`tombstones.rs`).
+//! at the end of the gap has the revision of that write. That record is still the current one, or it's the old record
+//! of the key's first change in the history. After a deletion, the key has a tombstone (`tombstones.rs`).
 //!
 //! If the budget for tombstones no longer reaches back to the gap, a key may have come and gone without a trace. That
 //! can only be ruled out for a single key whose record is older than the gap.
 //!
-//! A large range is examined in slices, and the history may lose more revisions between them. So a slice doesn't stop at
-//! the end of the gap, but finds the revision up to which its keys are unchanged. The watch continues at the earliest of
-//! these revisions.
+//! A large range is examined in slices, and the history may lose more revisions between them. So a slice doesn't stop
+//! at the end of the gap, but finds the revision up to which its keys are unchanged. The watch continues at the
+//! earliest of these revisions.
 
 use bytes::Bytes;
 

@@ -73,7 +73,8 @@ impl StoreMonitor {
         }
     }
 
-    /// Answers with 503 if a check has failed, and otherwise like `/livez`: a blocked server's status may be out of date.
+    /// Answers with 503 if a check has failed, and otherwise like `/livez`: a blocked server's status may be out of
+    /// date.
     async fn live_unless(&self, failure: Option<String>) -> Response<String> {
         match failure {
             Some(reason) => unavailable(Response::new(reason + "\n")),

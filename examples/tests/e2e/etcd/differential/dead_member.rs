@@ -42,8 +42,8 @@ async fn a_dead_member_stays_listed_and_fails_the_health_check_as_in_etcd() {
     assert_eq!(ours, [(Some(1), true); 2]);
 }
 
-/// Kills member 3, and then restarts the others. After each step, records the exit code of the health check, and whether
-/// the member list is unchanged. `set_running` starts or kills a member.
+/// Kills member 3, and then restarts the others. After each step, records the exit code of the health check, and
+/// whether the member list is unchanged. `set_running` starts or kills a member.
 async fn observe(ports: [u16; 3], mut set_running: impl FnMut(u16, bool)) -> Vec<(Option<i32>, bool)> {
     let health = |option: &str| {
         let mut command = Command::new("etcdctl");
