@@ -1,9 +1,10 @@
 //! Replicates a Rust type, using ordinary Rust types for its commands and replies too.
 //!
-//! Raft's [`StateMachine`] works with raw bytes. With this crate, you implement [`Application`] instead, and [`Typed`]
-//! turns your type into a state machine. It decodes commands, encodes replies, writes snapshots and hashes the state so
-//! that the servers can compare their copies. If your state doesn't fit in memory, implement [`Database`]. The
-//! [`session`] module makes sure that a remote client's write is applied only once, even if the client retries it.
+//! Raft's [`StateMachine`](raft_core::StateMachine) works with raw bytes. With this crate, you implement
+//! [`Application`] instead, and [`Typed`] turns your type into a state machine. It decodes commands, encodes replies,
+//! writes snapshots and hashes the state so that the servers can compare their copies. If your state doesn't fit in
+//! memory, implement [`Database`]. The [`session`] module makes sure that a remote client's write is applied only once,
+//! even if the client retries it.
 //!
 //! ```
 //! use raft_core::{LogIndex, StateMachine, Term};
