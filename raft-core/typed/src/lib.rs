@@ -83,10 +83,10 @@
 //!
 //! # Comparison of the servers' states
 //!
-//! To detect whether their states have diverged, the servers compare a [digest](StateMachine::digest). It covers every
-//! command and its reply, as well as everything that `Serialize` writes for the state. The state itself is only
-//! compared between releases with the same [`Application::VERSION`], so increase the version whenever you change the
-//! types in your state.
+//! To detect whether their states have diverged, the servers compare a [digest](raft_core::StateMachine::digest). It
+//! covers every command and its reply, as well as everything that `Serialize` writes for the state. The state itself is
+//! only compared between releases with the same [`Application::VERSION`], so increase the version whenever you change
+//! the types in your state.
 //!
 //! In the state, the comparison covers the order of every `Vec`, `VecDeque`, `LinkedList`, array and slice, at any
 //! depth. It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and
