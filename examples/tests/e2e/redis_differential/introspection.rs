@@ -50,11 +50,15 @@ fn text(reply: &RespReply) -> &str {
     text
 }
 
-/// Removes the notes on keys and the subcommands that only one server has, and sorts the other subcommands.
+/// Removes the notes on keys and the subcommands that only one server has, and sorts the subcommands and the tips,
+/// which are sets.
 fn comparable(reply: RespReply, names: &[&str]) -> RespReply {
     let List(line, mut items) = reply else { return reply };
     if items.first() == Some(&Bulk("notes".into())) {
         items.drain(..2);
+    }
+    if let [Bulk(_), _, _, _, _, _, _, List(_, tips), _, _] = &mut items[..] {
+        tips.sort_by(|a, b| text(a).cmp(text(b)));
     }
     let subcommand = |item: &RespReply| match item {
         List(_, fields) if fields.len() == 10 && text(&fields[0]).contains('|') => Some(text(&fields[0]).to_owned()),
