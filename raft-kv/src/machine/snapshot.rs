@@ -58,7 +58,7 @@ pub(super) struct StateHeader {
     extension: Option<HeaderExtension>,
 }
 
-/// What version 2 of the store adds to the header.
+/// The header fields that were added in version 2 of the store.
 #[derive(Debug, Serialize, Deserialize)]
 struct HeaderExtension {
     client_urls: BTreeMap<NodeId, Vec<String>>,
