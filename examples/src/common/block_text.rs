@@ -56,8 +56,11 @@ impl Content {
     fn of_commands(payload: &[u8]) -> Self {
         let mut requests = Vec::new();
         let mut phrases = Vec::new();
+        let mut sessions = Vec::new();
         for command in Commands::of(payload) {
+            let opens_session = || matches!(Caller::decode_command(command), Ok((_, KvCommand::OpenSession { .. })));
             match internal_command(command) {
+                Some(phrase) if opens_session() => sessions.push(phrase),
                 Some(phrase) => phrases.push(phrase),
                 None => requests.push(request(command)),
             }
@@ -65,11 +68,16 @@ impl Content {
         if !requests.is_empty() {
             return Self::Requests(requests);
         }
-        Self::Internal(match phrases.as_slice() {
-            [] => "a timer, a new version or a recovery".into(),
-            [only] => only.clone(),
-            [first, others @ ..] => format!("{first}, and {} more", others.len()),
-        })
+        // Hundreds of clients may open their sessions in one block, while the servers only add a few commands.
+        phrases.extend(match sessions.as_slice() {
+            [] => None,
+            [only] => Some(only.clone()),
+            [first, others @ ..] => Some(format!("{first}, and {} more", others.len())),
+        });
+        if phrases.is_empty() {
+            return Self::Internal("a timer, a new version or a recovery".into());
+        }
+        Self::Internal(phrases.join("; "))
     }
 }
 
