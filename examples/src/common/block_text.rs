@@ -170,7 +170,8 @@ mod tests {
             }
             Content::of(1, &batch.into_payload())
         };
-        assert_eq!(content(&[&open, &limit]), Content::Internal("client 7 opens a session, and 1 more".into()));
+        let listed = "update the history limits of server 1; client 7 opens a session, and 1 more";
+        assert_eq!(content(&[&open, &limit, &open]), Content::Internal(listed.into()));
         let Content::Requests(lines) = content(&[&open, &write, &delete, b"garbage"]) else { panic!("no requests") };
         assert_eq!(lines[..2], ["(7, 2) put 'a' [1, None]", "(server) del 1"]);
         assert!(lines[2].starts_with("(unreadable request: "));
