@@ -8,11 +8,12 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
 
 use raft_core::config::PeerAddress;
 use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
-use raft_core::replica::{Limits, Outcome, RequestId};
+use raft_core::replica::{Deadline, Input, Limits, Now, Operation, Outcome, Output, Reply, RequestId};
 use raft_core::storage::Incarnation;
 use raft_core::{Bytes, Config, Configuration, Digest, MemStorage, Message, NodeId, Replica, StateMachine, Transport};
 use rand::{RngExt as _, SeedableRng as _};
@@ -38,27 +39,28 @@ fn run() -> Result<Vec<Bytes>, Box<dyn Error>> {
         let socket = Socket { peers: BTreeMap::new(), unsent: Vec::new(), network: network.clone() };
         let mut server = Replica::new(config, Limits::default(), storage, socket, Counter(0))?;
         // The command waits until there is a leader.
-        server.submit(RequestId(1), b"increment");
+        let write = Operation::Write { command: b"increment", term: None };
+        server.accept(Now::default(), Input::Request(RequestId(1), Deadline::NEVER, write));
         servers.insert(address, server);
     }
 
     let mut replies = Vec::new();
     // The default election timeout is 15 ticks, so this leaves time for several elections.
-    for _ in 0..100 {
+    for tick in 0..100 {
+        // A real server reads its clocks instead.
+        let time = Duration::from_millis(20) * tick;
+        let now = Now { monotonic: time, uptime: time, unix: time };
         for (address, message) in packets.try_iter() {
-            servers.get_mut(&address).ok_or("no such host")?.receive(message);
+            servers.get_mut(&address).ok_or("no such host")?.accept(now, Input::Message(message));
         }
         for (address, server) in &mut servers {
-            server.tick();
-            server.poll();
-            server.run_tasks();
-            while let Some(notice) = server.next_notice() {
-                println!("{address}: {notice}");
-            }
-            while let Some(reply) = server.next_reply() {
-                match reply.outcome {
-                    Outcome::Applied { reply, .. } => replies.push(reply),
-                    failure => println!("{address}: {failure:?}"),
+            server.accept(now, Input::Tick);
+            server.run_tasks(now);
+            while let Some(output) = server.next_output() {
+                match output {
+                    Output::Reply(Reply { outcome: Outcome::Applied { reply, .. }, .. }) => replies.push(reply),
+                    Output::Notice(notice) => println!("{address}: {notice}"),
+                    other => println!("{address}: {other:?}"),
                 }
             }
         }

@@ -7,16 +7,13 @@
 //! * [`Groups`] decides which group receives a message, and which groups may be opened and deleted.
 //! * [`Scheduler`] divides the host's limits of memory between the groups, and decides which of them may work on a
 //!   snapshot or a leadership transfer now.
-//! * [`Activity`] detects an idle group, which needs fewer ticks.
 //! * [`StopProbe`] asks whether another host runs a group, before this one restores it.
 
-mod activity;
 mod groups;
 mod permits;
 mod scheduler;
 mod stop_probe;
 
-pub use activity::Activity;
 pub use groups::{GroupError, Groups, OpenMode, Route, cannot_greet};
 pub use scheduler::Scheduler;
 pub use stop_probe::StopProbe;

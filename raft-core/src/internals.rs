@@ -1,15 +1,17 @@
 //! The items that only the other crates of this repository need.
 //! They are not a part of the API: any release may change them.
 
-pub use crate::host::{Activity, Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
+pub use crate::host::{Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
 pub use crate::node::extensions::founding::StalledFounding;
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
+pub use crate::replica::Supervision;
 pub use crate::replica::apply::backup::BackupReceiver;
 pub use crate::replica::apply::decoding::check_entry;
 pub use crate::replica::apply::import::Import;
 pub use crate::replica::apply::replay::Replay;
+pub use crate::replica::request::STALL_MAX;
 pub use crate::replica::shares::share;
-pub use crate::replica::writes::decode_task::DecodeTask;
+pub use crate::replica::writes::open_batch::PAUSE;
 pub use crate::replica::writes::portion::PORTION_BYTES_MAX;
 pub use crate::traits::state_machine::CheckCommand;
 pub use crate::types::entry::batch::{Batch, Commands};

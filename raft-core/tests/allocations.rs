@@ -11,11 +11,11 @@ use raft_core::error::RestoreError;
 use raft_core::internals::Scheduler;
 use raft_core::machine::{FrozenState, MachineUsage, Position, SnapshotReader};
 use raft_core::message::ReadId;
-use raft_core::replica::Limits;
+use raft_core::replica::{Input, Limits, Now};
 use raft_core::storage::Incarnation;
 use raft_core::{
-    Action, Bytes, Config, Configuration, Digest, Event, GroupId, MemStorage, Node, NodeId, Replica, StateMachine,
-    Storage,
+    Action, Bytes, Config, Configuration, Digest, Event, GroupId, MemStorage, Message, Node, NodeId, Replica,
+    StateMachine, Storage,
 };
 use raft_suite::internals::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
 
@@ -155,7 +155,7 @@ fn an_append_of_several_batches_needs_two_allocations() {
 }
 
 #[test]
-fn an_idle_group_allocates_nothing() {
+fn an_idle_group_allocates_nothing_between_the_comparisons_of_its_clocks() {
     let ids = [1, 2, 3].map(NodeId);
     let mut hosts = ids.map(|id| {
         let addresses = ids.map(|id| (id, format!("host{id}"))).into();
@@ -164,28 +164,42 @@ fn an_idle_group_allocates_nothing() {
         config.addresses = addresses;
         let storage = MemStorage::new(Configuration::new(ids), Incarnation::UNKNOWN);
         let mut replica = Replica::new(config, Limits::default(), storage, Vec::new(), Stateless).unwrap();
-        replica.prefer_as_leader((id == NodeId(2)).then_some(20));
+        replica.accept(Now::default(), Input::Prefer((id == NodeId(2)).then_some(20)));
         (Scheduler::default(), replica)
     });
     let mut messages = Vec::new();
-    let mut tick = |_| {
+    // Returns whether the servers compare their clocks.
+    let mut tick = || {
         for (scheduler, replica) in &mut hosts {
             scheduler.tick(100);
             scheduler.poll(GroupId(1), replica);
-            replica.tick();
-            replica.poll();
-            replica.run_tasks();
+            replica.accept(Now::default(), Input::Tick);
+            replica.run_tasks(Now::default());
             messages.append(replica.transport_mut());
         }
-        messages.drain(..).for_each(|message| hosts[message.to.0 as usize - 1].1.receive(message));
+        let compares_clocks = messages.iter().any(Message::compares_clocks);
+        for message in messages.drain(..) {
+            hosts[message.to.0 as usize - 1].1.accept(Now::default(), Input::Message(message));
+        }
+        compares_clocks
     };
-    (0..WARM_ROUNDS).for_each(&mut tick);
     let session = Session::new().no_stdout().no_file();
+    let allocations = || session.to_report().operations().map(|(_, it)| it.total_allocations_count()).sum::<u64>();
     let operation = session.operation("idle");
-    let span = operation.measure_thread();
-    (0..ROUNDS).for_each(&mut tick);
-    drop(span.iterations(1));
-    assert_eq!(session.to_report().operations().map(|(_, path)| path.total_allocations_count()).sum::<u64>(), 0);
+    let mut last_comparison = 0;
+    let mut quiet_ticks = 0;
+    for round in 0..WARM_ROUNDS + ROUNDS {
+        let before = allocations();
+        let span = operation.measure_thread();
+        last_comparison = if tick() { round } else { last_comparison };
+        drop(span.iterations(1));
+        // The last response is handled in the next poll.
+        if round >= WARM_ROUNDS && round > last_comparison + 1 {
+            assert_eq!(allocations(), before, "in round {round}");
+            quiet_ticks += 1;
+        }
+    }
+    assert!(quiet_ticks > ROUNDS * 9 / 10);
     assert_eq!(hosts[0].1.node().leader(), Some(NodeId(2)));
 }
 

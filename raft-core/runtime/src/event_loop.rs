@@ -23,6 +23,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
+use raft_core::internals::PAUSE;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{Span, info_span, warn};
@@ -32,7 +33,6 @@ use crate::inbox::Shared;
 use crate::inbox::host::{HostKind, HostShared, Work};
 use crate::inbox::host_status::HostStatus;
 use crate::inbox::loop_context::{GroupFuture, LoopContext};
-use crate::policy::open_batch::PAUSE;
 use crate::threads::lock;
 use crate::transport::HostTransport;
 
@@ -196,7 +196,7 @@ impl EventLoop {
         }
 
         self.context.transport.borrow_mut().flush();
-        // Gives callers a moment to add their writes to the open batches (`policy/open_batch.rs`).
+        // Gives callers a moment to add their writes to the open batches. Linux adds up to 50 µs.
         if needs_pause {
             std::thread::sleep(PAUSE);
         }

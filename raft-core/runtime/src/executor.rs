@@ -56,6 +56,14 @@ impl Executor {
         }
     }
 
+    /// Reads the clock for deadlines and leader leases.
+    pub(crate) fn uptime(&self) -> Duration {
+        match self {
+            Self::Threads => crate::system::uptime(),
+            Self::Virtual(time) => time.elapsed(),
+        }
+    }
+
     /// Reads the wall clock.
     pub(crate) fn unix_time(&self) -> Duration {
         match self {

@@ -136,7 +136,7 @@ impl RaftOptions {
         if self.tick() < Duration::from_millis(1) || self.lease_drift > Some(self.election_timeout) {
             return Err(ServerError::Timeouts);
         }
-        if self.lease_drift.is_some() && !self.executor.is_virtual() && system::uptime().is_none() {
+        if self.lease_drift.is_some() && !self.executor.is_virtual() && !system::UPTIME_COUNTS_SUSPENSION {
             return Err(ServerError::LeasesUnsupported);
         }
         Ok(())
@@ -218,7 +218,6 @@ impl RaftOptions {
         config.lease = self.lease_drift.map(lease);
         config.initial_version = self.initial_version;
         config.addresses = self.members.iter().cloned().chain(own).collect();
-        config.skippable = self.skip;
         if self.executor.is_virtual() {
             config.tail_entries = VIRTUAL_TAIL_ENTRIES;
         }
@@ -278,10 +277,10 @@ mod tests {
     use crate::system::uptime;
 
     #[test]
-    fn r4_leases_are_refused_unless_the_uptime_increases() {
+    fn r4_leases_are_refused_unless_the_uptime_counts_a_suspension() {
         let before = uptime();
         std::thread::sleep(Duration::from_millis(1));
-        assert_eq!(uptime() > before, cfg!(unix));
+        assert!(uptime() > before);
 
         let mut options = RaftOptions::new(NodeId(1), [(NodeId(1), "")]);
         options.lease_drift = Some(Duration::from_millis(20));

@@ -5,8 +5,6 @@
 //! |---|---|
 //! | `fair_queue` | which waiting write is next, once the replica has room |
 //! | `message_queue` | which received messages are kept, and how many one pass takes |
-//! | `open_batch` | how long a batch waits for more commands |
-//! | `task_pace` | when committed entries are applied |
 //! | `read_scheduler` | how reads share the state machine with commands, and with each other |
 //! | `availability` | when a server refuses its remote clients |
 //! | `commit_timer` | which entries are timed for the metrics |
@@ -15,6 +13,4 @@ pub(crate) mod availability;
 pub(crate) mod commit_timer;
 pub(crate) mod fair_queue;
 pub(crate) mod message_queue;
-pub(crate) mod open_batch;
 pub(crate) mod read_scheduler;
-pub(crate) mod task_pace;

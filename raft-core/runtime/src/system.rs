@@ -9,15 +9,19 @@ use std::time::Duration;
 #[cfg(unix)]
 use rustix::time::{ClockId, clock_gettime};
 
-/// Returns the time since the machine has started, including the time for which it was suspended. Leader leases need
-/// that: they must also expire during a suspension. `None` if the system has no such clock.
-pub(crate) fn uptime() -> Option<Duration> {
+/// Whether [`uptime`] includes the time for which the machine was suspended. Leader leases must also expire then.
+pub(crate) const UPTIME_COUNTS_SUSPENSION: bool = cfg!(unix);
+
+/// Returns the time since a fixed point in the past.
+pub(crate) fn uptime() -> Duration {
     cfg_select! {
-        target_os = "linux" => Some(read(ClockId::Boottime)),
+        target_os = "linux" => read(ClockId::Boottime),
         // On macOS, this clock continues while the machine sleeps. That of `Instant` does not.
-        unix => Some(read(ClockId::Monotonic)),
-        // `Instant` makes no promise about a suspension.
-        windows => None,
+        unix => read(ClockId::Monotonic),
+        windows => {
+            static START: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+            START.elapsed()
+        }
     }
 }
 

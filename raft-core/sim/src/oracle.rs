@@ -467,7 +467,7 @@ impl Oracle {
                 let what = || format!("server {id} responds from entry {index}, but has applied only {}", seen.applied);
                 check(*index <= seen.applied, "durable responses", what)
             }
-            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost | Outcome::Done | Outcome::Blocked(_) => Ok(()),
+            _ => Ok(()),
         }
     }
 }

@@ -45,6 +45,10 @@ pub struct ScheduledFault {
 }
 
 impl ScheduledFault {
+    const fn is_request(&self) -> bool {
+        matches!(self.fault, InjectedFault::Request { .. } | InjectedFault::Snapshot { .. })
+    }
+
     pub(crate) fn end(&self) -> Time {
         self.at + self.fault.duration().unwrap_or(Time::ZERO)
     }

@@ -16,6 +16,10 @@ pub struct Time(pub u64);
 pub type Rng = ChaCha8Rng;
 
 impl Time {
+    pub(crate) const fn as_duration(self) -> std::time::Duration {
+        std::time::Duration::from_micros(self.0)
+    }
+
     /// The beginning of the run, or an empty duration.
     pub const ZERO: Self = Self(0);
 

@@ -5,7 +5,6 @@
 //! [`Scheduler::tick`] once per tick, and [`Scheduler::poll`] for each replica, which gives it its part. A *budget* is
 //! a configured limit of bytes that is divided in this way. `replica/shares.rs` is the replica's side.
 
-use super::activity::Activity;
 use super::permits::Permits;
 use crate::node::status::SnapshotProgress;
 use crate::replica::Replica;
@@ -13,7 +12,6 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::GroupId;
-use crate::types::action::RoleName;
 
 /// Gives the replicas of a host their permits, and their shares of its budgets. A *permit* is the right to do work that
 /// only a few groups may do at once.
@@ -24,8 +22,8 @@ use crate::types::action::RoleName;
 ///   heavy, these share one half of the queued and uncommitted bytes. The shares of the others are halved.
 /// * Two groups at once create or receive a snapshot. A sender needs no permit, so hosts never wait for each other in a
 ///   cycle. A snapshot that is received, or that a caller has requested, passes those that only compact a log.
-/// * Sixteen [preferred leaders](crate::Replica::prefer_as_leader) at once ask for a transfer.
-/// * While several groups write, all groups delay their [seals](Replica::seal) as a busy group does. Otherwise each
+/// * Sixteen [preferred leaders](crate::replica::Input::Prefer) at once ask for a transfer.
+/// * While several groups write, all groups delay their seals as a busy group does. Otherwise each
 ///   batch would cost up to three syncs once the disk is overloaded, because the pauses between the batches of a group
 ///   grow.
 #[derive(Debug, Default)]
@@ -56,7 +54,7 @@ impl Scheduler {
         self.transfers.tick(open_groups);
     }
 
-    /// Updates the permits and shares of a replica. Call it before each [`Replica::tick`].
+    /// Updates the permits and shares of a replica. Call it before each of its ticks.
     pub fn poll<S: Storage, T: Transport, M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<S, T, M>) {
         // The divisor uses the previous count of heavy groups, so it also needs the previous state of this group.
         replica.share_budgets(self.groups, self.write_divisor(replica.shares.was_heavy));
@@ -78,21 +76,16 @@ impl Scheduler {
         self.transfers.poll(group, &mut replica.shares.transfer_permit, transfer, stall_ticks);
     }
 
-    /// Lets an [idle](Activity) replica *rest*: returns the tick of the host until which it needs no ticks, or `None`
+    /// Lets an idle replica *rest*: returns the tick of the host until which it needs no ticks, or `None`
     /// if it needs the one after `now`. Deliver the missed ticks at that tick, or before any earlier input.
     #[must_use]
     pub fn end_of_rest<S: Storage, T: Transport, M: StateMachine>(
         &self,
         replica: &Replica<S, T, M>,
-        activity: &Activity,
         now: u64,
     ) -> Option<u64> {
-        // A single group would save nothing, because its host wakes at each tick anyway. Timers, leader leases and
-        // permits need each tick on time.
-        if self.groups <= 1 || !replica.is_idle() || replica.needs_each_tick() {
-            return None;
-        }
-        activity.end_of_rest(now, replica.node().role() == RoleName::Leader)
+        // A single group would save nothing, because its host wakes at each tick anyway.
+        if self.groups > 1 { replica.end_of_rest(now) } else { None }
     }
 
     /// Returns the number by which a group's budgets for queued and uncommitted bytes are divided.

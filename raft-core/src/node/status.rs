@@ -325,6 +325,10 @@ impl<S: Storage> Node<S> {
         self.now < self.lease_promise_end
     }
 
+    pub(crate) const fn fault(&self) -> Option<&Fault> {
+        self.fault.as_ref()
+    }
+
     /// Whether a fault has stopped this node.
     #[must_use]
     pub const fn is_halted(&self) -> bool {

@@ -155,10 +155,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.abort_cluster_requests();
                 self.end_dry_runs(|_| true);
                 self.backups.clear();
+                self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));
             }
+            // Neither is a failure: the callers wait for the snapshot that exists or is in progress.
+            Notice::SnapshotRefused(Refusal::SnapshotInProgress | Refusal::Unchanged) => {}
+            Notice::SnapshotRefused(refusal) => self.callers.fail_snapshots(&Outcome::Refused(*refusal)),
+            Notice::SnapshotDiscarded(reason) => self.callers.fail_snapshots(&Outcome::Discarded(reason.clone())),
             _ => {}
         }
 
+        self.activity.record();
         if self.notices.len() >= NOTICES_MAX {
             self.notices.pop_front();
         }
@@ -167,5 +173,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(crate) fn reply(&mut self, request: RequestId, outcome: Outcome) {
         self.replies.push_back(Reply { request, outcome });
+    }
+
+    /// The replies that have not become outputs yet.
+    pub(crate) fn untaken_replies(&mut self) -> impl Iterator<Item = &mut Reply> {
+        self.replies.iter_mut().chain(&mut self.callers.answers)
     }
 }

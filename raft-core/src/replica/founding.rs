@@ -14,16 +14,8 @@ use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId};
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Founds a cluster of `members`, or else of the servers in [`Config::addresses`](crate::Config::addresses). Returns
-    /// `Ok` once the founding has begun, which then continues by itself.
-    ///
-    /// The other servers have to report first, so repeat the call at each tick while it returns
-    /// [`Silent`](InitRefusal::Silent). Any of the servers may get the call, also several at once.
-    ///
-    /// # Errors
-    /// A server prevents it, and nothing has changed.
-    #[doc(hidden)]
-    pub fn init(&mut self, members: Option<&Configuration>) -> Result<(), InitRefusal> {
+    /// Begins to found a cluster of `members`, or else of the listed servers, unless a server prevents it.
+    pub(super) fn init(&mut self, members: Option<&Configuration>) -> Result<(), InitRefusal> {
         // A retry must not report an existing cluster before the first election has ended.
         let is_founded = self.node.log().last().index == LogIndex(1) && self.node.lineage().is_known();
         if is_founded && self.node.leader().is_none() {
@@ -32,6 +24,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let result = self.node.proposal_for_init(members);
         self.handle(Event::Init(members.cloned().map(Box::new)));
         result.map(drop)
+    }
+
+    /// Whether an entry is committed. A leader also waits until every follower has entries, so that the caller of `init`
+    /// finds a cluster in full health.
+    pub(super) fn is_running_cluster(&self) -> bool {
+        let mut followers = self.node.as_leader().into_iter().flat_map(|leader| leader.followers());
+        self.node.commit_index() > LogIndex(0) && followers.all(|(_, progress)| progress.match_index() > LogIndex(0))
     }
 
     /// Reports the promises that the caller has made for absent servers: see [`Event::StandIn`].

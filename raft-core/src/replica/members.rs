@@ -126,19 +126,8 @@ impl Members {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Changes the members, the leader or the version, from any server. The request gets one [reply](Self::next_reply):
-    ///
-    /// * [`Outcome::Done`] when the change is committed, or the target leads. A member waits a few election timeouts
-    ///   longer if its own status does not show this yet. An activation also waits until this server has migrated.
-    /// * [`Outcome::Refused`] if the change is impossible or changes nothing.
-    /// * [`Outcome::Blocked`] if the leader refuses a new voter, or if the request is cancelled while the leader knows
-    ///   another obstacle. After a committed activation, also if this server halts, or has not migrated by then.
-    /// * [`Outcome::Unknown`] if the change may have begun, and cannot continue: another change has cancelled it, the
-    ///   target of a transfer has not taken over in time, or this server has halted.
-    ///
-    /// The request waits while there is no leader, another change is in progress, a new voter catches up, or a member
-    /// blocks an activation. It has no timeout: use [`cancel`](Self::cancel).
-    pub fn request(&mut self, request: RequestId, change: ClusterRequest) {
+    /// Begins a change of the members, the leader or the version.
+    pub(super) fn request(&mut self, request: RequestId, change: ClusterRequest) {
         if let ClusterRequest::Activate { version } = change
             && self.has_failed_to_migrate()
             && let Some(outcome) = self.outcome_of_activation(version, false)

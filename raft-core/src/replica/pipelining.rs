@@ -5,13 +5,13 @@
 //! So a further one begins when the newest is [`INTERVAL`] old. Between distant servers, a call then waits no longer
 //! than that. Between near ones, the response arrives first, and the calls that it has held up share the next message.
 //!
-//! The node has no clock, so it only begins one when none is in flight. The same holds for a replica whose caller does
-//! not [set the time](Replica::set_time). The limits for those in flight are in `read_index.rs`, `follower_read.rs` and
-//! `writes/own.rs`.
+//! The node has no clock, so it only begins one when none is in flight. The limits for those in flight are in
+//! `read_index.rs`, `follower_read.rs` and `writes/own.rs`.
 
 use core::time::Duration;
 
 use super::Replica;
+use super::writes::open_batch::PAUSE;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -27,14 +27,16 @@ pub(super) struct Pipelining {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// How long the caller may wait before the next [`poll`](Self::poll), counted from the last
-    /// [`set_time`](Self::set_time). `None` if only an input or a tick needs a poll. Ask for it after each poll.
+    /// How long the caller may wait after a [`poll`](Self::poll) before the next one. `None` if only an input needs one.
     ///
-    /// It is zero if a poll has left large commands to the next one, and at most a millisecond if calls wait to share a
-    /// message. A caller that ignores it delays these calls until the next input or tick.
+    /// It's zero or a few microseconds while a batch waits for more commands, large commands are left or a stop advances,
+    /// and at most a millisecond if calls wait to share a message.
     #[must_use]
     pub fn next_poll(&self) -> Option<Duration> {
-        if self.has_backlog && self.due_bytes() > 0 {
+        if self.batch.needs_pause() {
+            return Some(PAUSE);
+        }
+        if self.batch.is_open() || self.stop.is_new || (self.has_backlog && self.due_bytes() > 0) {
             return Some(Duration::ZERO);
         }
         let Pipelining { next_read_at, next_batch_at, .. } = self.pipelining;

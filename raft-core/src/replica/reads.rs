@@ -48,11 +48,8 @@ impl WaitingReads {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Begins a linearizable read, on any server. After the reply [`Outcome::Readable`], read the [state
-    /// machine](Self::machine). One such request serves all queries that have arrived before it.
-    ///
-    /// The request is refused as [`Overloaded`](Refusal::Overloaded) while 16,384 others wait.
-    pub fn read(&mut self, request: RequestId) {
+    /// Begins a confirmation, which serves all reads that have arrived before it.
+    pub(super) fn read(&mut self, request: RequestId) {
         // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. A halted server
         // reports the halt instead: the node refuses the read.
         if !self.is_halted()
@@ -112,7 +109,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Turns the confirmations that the caller has not taken yet into refusals. Call it when the state may be wrong:
     /// the caller reads the state only after it has taken the reply.
     pub(super) fn revoke_reads(&mut self, refusal: Refusal) {
-        for reply in self.replies.iter_mut().filter(|reply| matches!(reply.outcome, Outcome::Readable { .. })) {
+        for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Readable { .. })) {
             reply.outcome = Outcome::Refused(refusal);
         }
     }

@@ -74,7 +74,7 @@ pub(super) enum Phase {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins a snapshot of the current state, which then compacts the log except for
     /// [`Config::tail_bytes`](crate::Config::tail_bytes). [`poll`](Self::poll) writes its chunks, and a
-    /// [notice](Self::next_notice) reports the result.
+    /// [notice](super::Output::Notice) reports the result.
     pub fn create_snapshot(&mut self) {
         self.is_snapshot_requested = false;
         if self.is_halted() || self.snapshot.is_some() {
@@ -113,8 +113,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Whether the snapshot that was installed last survives a crash.
-    #[must_use]
-    pub fn is_snapshot_durable(&self) -> bool {
+    pub(super) fn is_snapshot_durable(&self) -> bool {
         self.node.last_install() <= self.durable
     }
 
@@ -131,8 +130,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         snapshot.task = Some(SnapshotTask { snapshot: snapshot.id, step: SnapshotStep::Write(frozen.write) });
     }
 
-    /// Takes back a task that has run. Call [`poll`](Self::poll) afterwards.
-    pub fn finish_snapshot_task(&mut self, task: SnapshotTask) {
+    /// Takes back a task that has run.
+    pub(super) fn finish_snapshot_task(&mut self, task: SnapshotTask) {
         self.snapshot_tasks = self.snapshot_tasks.saturating_sub(1);
         // The task may belong to a snapshot that was cancelled while it ran.
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == task.snapshot) else { return };

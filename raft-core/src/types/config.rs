@@ -8,7 +8,6 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
-use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::error::ConfigError;
 use crate::types::settings::SharedSettings;
 use crate::types::{Incarnation, LineageId, NodeId};
@@ -89,16 +88,8 @@ pub struct Config {
     /// [`former_membership`](crate::Replica::former_membership) of the previous run. Such a server is not an initial
     /// member.
     pub rejoin: Option<FormerMembership>,
-    /// Whether an operator has [deleted](crate::host::Groups::was_deleted) an earlier storage of this server. An empty
-    /// storage is then no accident, so the server waits to be added instead of rejoining. Default: `false`.
-    #[doc(hidden)]
-    pub was_deleted: bool,
-    /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops
-    /// before its entry, and awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator.
-    pub panic: Option<MachinePanic>,
-    /// A step in which an error of the database counts as a panic, so that an operator can skip the step. The server
-    /// cannot tell by itself whether the step or the disk has caused such an error.
-    pub skippable: Option<ApplyStep>,
+    /// Whether an operator has deleted an earlier storage of this server, so that an empty one is no accident.
+    pub(crate) was_deleted: bool,
     /// This server's list of addresses, in the transport's format. It includes its own, and may differ between servers
     /// and between starts. A listed address is used unless a membership change has set another one since that entry of
     /// the list last changed. See [`Replica::peers`](crate::Replica::peers).
@@ -191,8 +182,6 @@ impl Config {
             joins_after_loss: false,
             rejoin: None,
             was_deleted: false,
-            panic: None,
-            skippable: None,
             addresses: BTreeMap::new(),
             waits_for_all_members: false,
             discovery_ticks: 100,

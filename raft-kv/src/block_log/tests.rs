@@ -276,7 +276,7 @@ fn d2_after_a_clean_shutdown_damage_is_never_taken_for_a_torn_write() {
 /// what was committed.
 #[test]
 fn d10_an_idle_server_marks_the_end_of_its_log() {
-    use raft_core::replica::{Limits, RequestId};
+    use raft_core::replica::{Deadline, Input, Limits, Now, Operation, RequestId};
     use raft_core::{Config, Message, Replica};
     let disk = MemDisk::new();
     let members = Configuration::new([NodeId(1)]);
@@ -286,13 +286,15 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
     config.boot_id = Some(1);
     let mut server = Replica::new(config, Limits::default(), log, Vec::<Message>::new(), machine).unwrap();
     let mut run = |ticks, command: Option<&[u8]>| {
-        command.into_iter().for_each(|command| server.submit(RequestId(1), command));
+        let now = Now::default();
+        if let Some(command) = command {
+            server.accept(now, Input::Request(RequestId(1), Deadline::NEVER, Operation::Write { command, term: None }));
+        }
         for _ in 0..=ticks {
-            server.poll();
+            server.run_tasks(now);
             server.storage_mut().disk_mut().sync();
-            server.poll();
-            server.run_tasks();
-            server.tick();
+            server.run_tasks(now);
+            server.accept(now, Input::Tick);
         }
         server.storage_mut().disk_mut().sync();
         server.storage_mut().disk().crash(0, |_, _| true)

@@ -271,7 +271,9 @@ async fn a8_a_snapshot_returns_when_its_file_is_in_place() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new(1, [(1, "127.0.0.1:0")], dir.path());
     let raft = start(&options).await;
-    let files = || Vec::from_iter(std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().file_name()));
+    // The address book is written when the server becomes ready, which may be at any of these moments.
+    let names = || std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().file_name());
+    let files = || Vec::from_iter(names().filter(|name| !name.to_string_lossy().ends_with("addresses")));
     raft.write(CounterCommand::Add(1)).await.unwrap();
     for _ in 0..5 {
         raft.snapshot().await.unwrap();

@@ -4,11 +4,12 @@
 //! `node/extensions/founding.rs` in `raft-core` explains why that never creates a second cluster out of the same disks.
 
 use raft_core::error::InitRefusal;
+use raft_core::replica::Operation;
 use raft_core::{Configuration, NodeId};
 
 use crate::error::{Error, Rejection};
 use crate::handle::raft::{CHANGE_TIMEOUT, Raft};
-use crate::inbox::{Inbox, Job};
+use crate::inbox::Inbox;
 use crate::options::RaftOptions;
 
 /// Why [`Raft::init`] has failed. It's safe to retry the call.
@@ -82,7 +83,7 @@ impl<A> Raft<A> {
             begun => begun?,
         }
         // The founding continues by itself, so an error must not claim that nothing was done.
-        self.inbox.request(CHANGE_TIMEOUT, Job::AwaitInit).await.map_err(|_| Error::OutcomeUnknown)?;
+        self.inbox.request(CHANGE_TIMEOUT, Operation::AwaitFounding).await.map_err(|_| Error::OutcomeUnknown)?;
         Ok(true)
     }
 }
@@ -101,6 +102,12 @@ impl Inbox {
         if !is_listed {
             return Err(InitError::NotListed { id });
         }
-        Ok(self.request(CHANGE_TIMEOUT, |caller| Job::BeginInit(members, caller)).await??)
+        let patience = self.options().report_timeout();
+        let mut inbox = self.clone();
+        inbox.timeout = self.timeout.map(|own| own.min(patience));
+        match inbox.request(patience, Operation::Init(members)).await {
+            Err(Error::NotApplied(Rejection::Unfounded(refusal))) => Err(refusal.into()),
+            result => Ok(result?),
+        }
     }
 }

@@ -313,6 +313,11 @@ impl HostShared {
         self.is_stopping.load(Relaxed)
     }
 
+    /// Whether a group that stops has to wait for connections. If it's only one among many, they stay.
+    pub(crate) fn has_connections_to_drain(&self) -> bool {
+        (self.kind == HostKind::OneGroup || self.is_stopping()) && !self.stop_guards.are_all_dropped()
+    }
+
     /// Asks all groups and the event loop to stop, without waiting for them.
     pub(crate) fn stop(&self) {
         let mut groups = self.groups();

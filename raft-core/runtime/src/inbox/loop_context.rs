@@ -26,7 +26,7 @@ pub(crate) struct LoopContext {
     pub(crate) ticks: Cell<u64>,
     /// The ticks that were missed just before the last one, because the process was paused or the loop was busy.
     pub(crate) skipped_ticks: Cell<u32>,
-    /// A group sets this if it waits for more writes for its batch (`policy/open_batch.rs`).
+    /// A group sets this if it waits for more writes for its batch.
     pub(crate) needs_pause: Cell<bool>,
     /// An idle group sets this to the tick before which it needs no poll, unless it is woken.
     pub(crate) end_of_rest: Cell<Option<u64>>,

@@ -1,7 +1,7 @@
 //! Measures how long the leader needs to commit an entry, for the histogram `raft_server_commit_duration_seconds`
 //! (`group/run/monitor.rs`).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::status::RoleName;
 use raft_core::{LogIndex, Node, Storage};
@@ -13,12 +13,12 @@ pub(crate) struct CommitTimer {
     /// The end of the log at the last update.
     last_index: LogIndex,
     /// The entry that is being timed, and when it was appended.
-    sample: Option<(LogIndex, Instant)>,
+    sample: Option<(LogIndex, Duration)>,
 }
 
 impl CommitTimer {
     /// Returns the time that the timed entry has needed, if it is now committed. Call it after each change of the log.
-    pub(crate) fn update<S: Storage>(&mut self, node: &Node<S>, now: Instant) -> Option<Duration> {
+    pub(crate) fn update<S: Storage>(&mut self, node: &Node<S>, now: Duration) -> Option<Duration> {
         let commit_index = node.commit_index();
         let last_index = node.storage().last_index();
         let has_grown = last_index > self.last_index;
@@ -32,7 +32,7 @@ impl CommitTimer {
         match self.sample {
             Some((index, appended)) if index <= commit_index => {
                 self.sample = None;
-                return Some(now.saturating_duration_since(appended));
+                return Some(now.saturating_sub(appended));
             }
             // Only a new entry can be timed: for an older one, the time of its append is unknown.
             None if has_grown && last_index > commit_index => self.sample = Some((last_index, now)),

@@ -149,7 +149,7 @@ impl Oracle {
         let tap = tap.borrow();
         let node = replica.node();
         let committed = self.committed();
-        if !replica.is_halted() {
+        if !replica.node().is_halted() {
             check_status(&self.limits, &tap, replica, &replica.status())?;
         }
         let log = &tap.live.log;

@@ -1,11 +1,11 @@
 //! A linearizable read sees every entry that was committed when it arrived (faults R1 to R5 of docs/FAULTS.md).
 //!
 //! The history of the clients shows a stale read only if the missing entry changes its result, and another client has
-//! already seen that change. This check needs neither. A read *arrives* with the call of
-//! [`Replica::read`](raft_core::Replica::read), and an entry is committed once any server of the lineage has committed
+//! already seen that change. This check needs neither. A read *arrives* when the
+//! replica accepts it, and an entry is committed once any server of the lineage has committed
 //! it, even one that has crashed since.
 //!
-//! Lease reads are not exempt, because a plan with leader leases has no faults of the clocks. Reads of an *outsider*
+//! Lease reads are not exempt, because a plan with leader leases has no wrong clocks. Reads of an *outsider*
 //! are, because its indexes belong to another lineage (`recovery.rs`). All servers crash before a new lineage begins,
 //! so no read spans two lineages.
 
@@ -17,7 +17,7 @@ use super::past::check;
 use crate::report::Failure;
 
 impl Oracle {
-    /// Records the last committed entry for a new read. Call this before [`Replica::read`](raft_core::Replica::read).
+    /// Records the last committed entry for a new read.
     pub(crate) fn read_arrived(&mut self, id: NodeId, request: RequestId) {
         let committed = self.committed();
         if let Some(server) = self.servers.get_mut(&id)

@@ -73,7 +73,7 @@ impl Oracle {
             })?;
         }
         if is_audit_due
-            && !replica.is_halted()
+            && !replica.node().is_halted()
             && let Some(server) = self.servers.get(&id).filter(|server| !server.disk_history.is_outsider)
         {
             let tap = server.tap.borrow();

@@ -87,7 +87,11 @@ impl Submissions {
             Outcome::Refused(_) => command.applied_at.is_none(),
             Outcome::Unknown => true,
             // These are outcomes of reads and cluster requests, never of commands.
-            Outcome::Readable { .. } | Outcome::Done | Outcome::Blocked(_) => false,
+            Outcome::Readable { .. }
+            | Outcome::Done
+            | Outcome::Blocked(_)
+            | Outcome::Discarded(_)
+            | Outcome::Unfounded(_) => false,
         };
         let server = command.process.0;
         let applied_at = command.applied_at;

@@ -73,6 +73,14 @@ impl RunPlan {
         self
     }
 
+    /// Whether nothing goes wrong in this plan: it is fast, and only an operator's requests disturb it.
+    pub(crate) fn is_faultless(&self) -> bool {
+        self.faults.iter().all(ScheduledFault::is_request)
+            && self.shape.hang_ups.is_none()
+            && self.shape.first_start == FirstStart::Ordinary
+            && self.is_fast()
+    }
+
     /// Whether the links and disks are those of a [calm](Self::calm) plan, and the state machines are fast.
     pub(crate) fn is_fast(&self) -> bool {
         let shape = &self.shape;

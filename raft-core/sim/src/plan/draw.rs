@@ -48,6 +48,8 @@ impl RunPlan {
         plan.disturb_first_start(&mut stream("first start"));
         plan.add_old_copies(&mut stream("old copies"));
         plan.limit_bytes_in_flight(&mut stream("bytes in flight"));
+        plan.pause_lease_holders(&mut stream("paused leases"));
+        plan.keep_only_requests(&mut stream("only requests"));
         plan.isolate_incidents(&mut stream("incidents"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
@@ -67,6 +69,23 @@ impl RunPlan {
                 let fault = InjectedFault::Drift { target: FaultTarget::Leader, permille: 300, lasts };
                 self.faults.push(ScheduledFault { at, fault });
             }
+        }
+    }
+
+    /// Pauses leaders that have a lease, which must have ended by the time they resume (fault R4).
+    fn pause_lease_holders(&mut self, rng: &mut Rng) {
+        if self.shape.limits.lease_drift.is_some() && !self.faults.is_empty() && !self.has_strict_deadlines() {
+            self.add_some(rng, |_, rng| InjectedFault::Pause { target: FaultTarget::Leader, lasts: lasts(rng) });
+        }
+    }
+
+    /// Some plans only keep the requests of their operator, in a calm cluster. No timeout may hide a lost request there.
+    fn keep_only_requests(&mut self, rng: &mut Rng) {
+        let requests: Vec<ScheduledFault> = self.faults.iter().filter(|timed| timed.is_request()).cloned().collect();
+        if !requests.is_empty() && chance(rng, 60) {
+            let ClusterShape { voters, others, duration, think, .. } = self.shape;
+            let shape = ClusterShape { others, duration, think, ..Self::calm(self.seed, voters).shape };
+            *self = Self { seed: self.seed, shape, faults: requests };
         }
     }
 

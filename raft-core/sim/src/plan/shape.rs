@@ -204,7 +204,7 @@ pub struct ServerLimits {
     #[serde(default)]
     pub state_digest_every: Option<u64>,
     /// If set, leader leases are used, with this bound on clock drift in ticks. Plans with leader leases must not contain
-    /// drift, jumps and pauses.
+    /// drift and jumps.
     #[serde(default)]
     pub lease_drift: Option<u32>,
     /// The segment size of the block log.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use raft_core::message::{AppendEntries, Body};
+use raft_core::replica::Input;
 use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Digest, Message, Node, NodeId, Storage};
 
@@ -33,8 +34,8 @@ impl<S: Storage> World<'_, S> {
         let forged = if is_sole_founder { from_other_cluster(id, node) } else { with_other_hash(id, node) };
         let Some(message) = forged else { return Ok(false) };
 
-        process.replica.receive(message);
-        check(process.replica.is_halted(), "two histories", || {
+        process.accept(Input::Message(message));
+        check(process.replica.node().is_halted(), "two histories", || {
             format!("server {id} carries on after a leader with another history has contacted it")
         })?;
         self.restart(id, down);

@@ -62,13 +62,13 @@ impl<S: Storage> World<'_, S> {
             let Some(process) = &mut server.process else { continue };
             let ProcessHealth { has_left, has_snapshot_advanced, .. } = process.health;
             let must_end = |kind: &RequestKind| match kind {
-                RequestKind::StopCheck => true,
-                RequestKind::Write | RequestKind::FencedWrite | RequestKind::Read if has_left => true,
+                RequestKind::StopCheck | RequestKind::Init => true,
+                RequestKind::Write | RequestKind::FencedWrite | RequestKind::RemoteRead if has_left => true,
                 // The leader drops a forwarded batch that overtakes another one, so reordering acts like a loss.
-                RequestKind::Write | RequestKind::FencedWrite => {
+                RequestKind::Write | RequestKind::FencedWrite | RequestKind::Stop => {
                     is_served && (is_in_order || leader == Some(server.id))
                 }
-                RequestKind::Read => is_served,
+                RequestKind::Read | RequestKind::RemoteRead => is_served,
                 // A dry run waits for the snapshot in progress.
                 RequestKind::DryRun => is_served && !has_snapshot_advanced,
                 RequestKind::Snapshot => is_served && !has_snapshot_advanced && !shares_host,
@@ -120,7 +120,7 @@ impl<S: Storage> World<'_, S> {
 }
 
 fn is_absent<S: Storage>(server: &SimServer<S>) -> bool {
-    server.is_lost || server.replica().is_none_or(|replica| replica.is_halted())
+    server.is_lost || server.replica().is_none_or(|replica| replica.node().is_halted())
 }
 
 /// Whether this configuration has the server as a member with its current disk.

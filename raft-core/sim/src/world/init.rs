@@ -4,12 +4,12 @@
 //! at once. Some calls bring their own list of members, so that different proposals compete, and a few of those lists
 //! lack a server.
 
-use raft_core::error::InitRefusal;
+use raft_core::replica::{Operation, Outcome};
 use raft_core::{Configuration, NodeId, Storage};
 
+use super::liveness::{Patience, RequestKind};
 use super::{World, WorldEvent};
 use crate::network::address;
-use crate::oracle::check;
 use crate::report::Failure;
 use crate::time::{Time, chance};
 use crate::trace::TraceEvent;
@@ -33,16 +33,7 @@ impl<S: Storage> World<'_, S> {
             }
             self.founding.is_init_called = true;
             let is_list_short = chance(&mut self.fault_rng, SHORT_LIST_PERMILLE);
-            match self.call_init(id, self.plan.shape.voters - u32::from(is_list_short))? {
-                Some(Ok(())) => {
-                    *self.faults.entry("init").or_default() += 1;
-                    self.record(|| TraceEvent::Fault {
-                        words: format!("the operator creates the cluster on server {id}"),
-                    });
-                }
-                Some(Err(refusal)) => self.check_advice(id, refusal)?,
-                None => {}
-            }
+            self.call_init(id, self.plan.shape.voters - u32::from(is_list_short), false)?;
         }
         Ok(())
     }
@@ -52,27 +43,40 @@ impl<S: Storage> World<'_, S> {
         // A server that has only received the first entry takes the call for a retry, and changes nothing.
         let is_empty =
             self.servers.get(id).and_then(|server| server.replica()).is_some_and(|it| it.status().last_index.0 == 0);
-        let result = self.call_init(id, self.plan.shape.voters + self.plan.shape.others)?;
-        check(!is_empty || result != Some(Ok(())), "init", || {
-            format!("a cluster exists, and server {id} begins another")
-        })
+        self.call_init(id, self.plan.shape.voters + self.plan.shape.others, is_empty)
     }
 
-    /// Returns the result of one call, or `None` if the server is down or paused. If the call has a list, that ends with
-    /// server `last`.
-    fn call_init(&mut self, id: NodeId, last: u32) -> Result<Option<Result<(), InitRefusal>>, Failure> {
+    /// Checks the outcome of a call.
+    pub(super) fn check_init(&mut self, id: NodeId, outcome: &Outcome, must_fail: bool) -> Result<(), Failure> {
+        match outcome {
+            Outcome::Done if must_fail => {
+                Err(Failure::new("init", format!("a cluster exists, and server {id} begins another")))
+            }
+            Outcome::Done => {
+                *self.faults.entry("init").or_default() += 1;
+                self.record(|| TraceEvent::Fault { words: format!("the operator creates the cluster on server {id}") });
+                Ok(())
+            }
+            Outcome::Unfounded(refusal) if self.awaits_init() => self.check_advice(id, *refusal),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes one call, unless the server is down or paused. If the call has a list, that ends with server `last`.
+    fn call_init(&mut self, id: NodeId, last: u32, must_fail: bool) -> Result<(), Failure> {
         let listed = (1..=last).map(NodeId);
         let with_addresses =
             listed.clone().fold(Configuration::new(listed), |all, id| all.with_address(id, address(id)));
-        let members = if chance(&mut self.fault_rng, LIST_PERMILLE) { Some(&with_addresses) } else { None };
+        let members = chance(&mut self.fault_rng, LIST_PERMILLE).then_some(with_addresses);
+        // A call that waits for reports is repeated, and by then the server may no longer be empty.
+        let patience = Patience::Deadline(if self.awaits_init() { RETRY_INTERVAL } else { Time::ZERO });
         let Some(process) = self.servers.process_mut(id).filter(|process| process.held.is_none()) else {
-            return Ok(None);
+            return Ok(());
         };
-        process.end_rest();
-        let result = process.replica.init(members);
+        let request = process.request(RequestKind::Init, patience, Operation::Init(members));
+        process.inits.insert(request, must_fail);
         self.schedule_poll(id);
-        self.after_input(id)?;
-        Ok(Some(result))
+        self.after_input(id)
     }
 }
 

@@ -82,7 +82,10 @@ impl<S: Storage> World<'_, S> {
 
         // The leader has had time to record its commit index.
         if let Some(leader) = self.leader() {
-            self.servers.process_mut(leader).into_iter().for_each(|process| process.replica.seal());
+            if let Some(process) = self.servers.process_mut(leader) {
+                let commit_index = process.replica.node().commit_index();
+                process.replica.storage_mut().seal(commit_index);
+            }
             self.sync(leader);
         }
         let election = self.plan.shape.tick.times(self.plan.shape.election_ticks.into());

@@ -79,7 +79,7 @@ impl<S: Storage> Node<S> {
             self.log.commit(request.leader_commit);
         }
         self.report_lost_entries(from, &request);
-        let response = HeartbeatResponse { round: request.round, is_watched: self.now < self.watched_until };
+        let response = HeartbeatResponse { round: request.round, is_watched: self.is_watched() };
         self.send(from, Body::HeartbeatResponse(response));
     }
 
@@ -131,6 +131,10 @@ impl<S: Storage> Node<S> {
     pub(in crate::node) fn set_watched(&mut self, is_watched: bool) {
         let end_of_delay = self.now.saturating_add(self.config.election_timeout_ticks.into());
         self.watched_until = if is_watched { u64::MAX } else { self.watched_until.min(end_of_delay) };
+    }
+
+    pub(crate) const fn is_watched(&self) -> bool {
+        self.now < self.watched_until
     }
 
     /// Whether a quorum has responded within the last election timeout, or somewhat longer on a slow link.

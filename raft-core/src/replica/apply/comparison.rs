@@ -62,10 +62,8 @@ pub(crate) struct Comparisons {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Asks the cluster to record a digest that covers all commands in this server's log, unless there is one. The next
-    /// start checks its replay against it. Call it before a planned shutdown, and continue while
-    /// [`awaits_digest_entry`](Self::awaits_digest_entry).
-    #[doc(hidden)]
-    pub fn request_digest_entry(&mut self) {
+    /// start checks its replay against it.
+    pub(in crate::replica) fn request_digest_entry(&mut self) {
         self.comparisons.stops_after = self.node.log().last().index;
         self.comparisons.waited = 0;
         self.ask_for_digest_entry();
@@ -73,25 +71,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this server waits for the [digest entry](Self::request_digest_entry) for its state. It gives up after
     /// three election timeouts, not counting the time in which its state machine works.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn awaits_digest_entry(&self) -> bool {
+    pub(in crate::replica) fn awaits_digest_entry(&self) -> bool {
         self.lacks_digest_entry() && self.comparisons.waited < self.election_timeouts(WAIT_TIMEOUTS)
     }
 
     /// Returns the refusal for all requests while the servers have different states, and none has a majority. This
     /// server then refuses reads and writes, and the caller must not read its state machine.
-    #[must_use]
-    pub fn dispute(&self) -> Option<Refusal> {
+    pub(in crate::replica) fn dispute(&self) -> Option<Refusal> {
         self.comparisons.progress.disputed.map(|index| Refusal::StatesDiffer { index })
     }
 
     /// Returns the entry that must be applied before the caller may read the state machine. Until then, the replay is
     /// not checked against the last digest in the log (fault A1), or has not reached the last restore or forced
     /// recovery (fault K2).
-    #[must_use]
-    #[doc(hidden)]
-    pub fn replay_end(&self) -> LogIndex {
+    pub(in crate::replica) fn replay_end(&self) -> LogIndex {
         self.recorded_at_start.0.max(self.last_recovery)
     }
 
@@ -265,7 +258,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // The replies that the caller has not taken yet come from a state that may be wrong. The commands are
             // committed, so they cannot be refused.
             self.revoke_reads(refusal);
-            for reply in self.replies.iter_mut().filter(|reply| matches!(reply.outcome, Outcome::Applied { .. })) {
+            for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Applied { .. })) {
                 reply.outcome = Outcome::Unknown;
             }
         }

@@ -57,16 +57,8 @@ pub(super) struct DryRunReport {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Tries the migrations up to `version` on this server's current state, and leaves that unchanged. Call it before
-    /// you request the [activation](crate::replica::ClusterRequest::Activate). The request gets one
-    /// [reply](Self::next_reply):
-    ///
-    /// * [`Outcome::Done`] if they succeed. Nothing is tried if the version is active, or if this release lacks it.
-    /// * [`Outcome::Blocked`] with [`Obstacle::DryRun`] if one fails or panics.
-    /// * [`Outcome::Refused`] if this server cannot catch up, as for a [read](Self::read).
-    ///
-    /// The migrations have no timeout: use [`cancel`](Self::cancel).
-    pub fn dry_run(&mut self, request: RequestId, version: u32) {
+    /// Tries the migrations up to `version` on this server's current state, and leaves that unchanged.
+    pub(in crate::replica) fn dry_run(&mut self, request: RequestId, version: u32) {
         // The activation itself has the answer in these cases.
         if version <= self.active_version() || !self.facts.versions.contains(version) || self.has_failed_to_migrate() {
             return self.reply(request, Outcome::Done);

@@ -4,7 +4,7 @@
 //! [`Replica`] hands out this work as [`MachineTask`]s, and continues with the protocol while a task runs:
 //!
 //! ```text
-//!   event loop     take_task ───┐     continues with the protocol     ┌──> finish_task
+//!   event loop     next_task ───┐     continues with the protocol     ┌──> Input::Finished
 //!   other thread                └──────────────> run ─────────────────┘
 //! ```
 //!
@@ -38,8 +38,7 @@ use crate::types::event::Event;
 use crate::types::message::{SnapshotMeta, StateDigest, StateReport};
 use crate::types::{Digest, LogIndex, Payload, Term};
 
-/// Work of a state machine, from [`Replica::take_task`]. Call [`run`](Self::run) on any thread, then
-/// [`Replica::finish_task`].
+/// Work of a state machine: see [`Task`](crate::replica::Task).
 #[derive(Debug)]
 pub struct MachineTask<M> {
     applier: Applier<M>,
@@ -89,10 +88,11 @@ pub(crate) enum WaitingWork {
 }
 
 impl<M: StateMachine> MachineTask<M> {
-    /// Does the work. A restore reads its snapshot through `serve`, which passes a request to [`Replica::serve`], and
-    /// returns its result.
-    #[must_use]
-    pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
+    /// Does the work. A restore reads its snapshot through `serve`.
+    pub(in crate::replica) fn run(
+        mut self,
+        serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>,
+    ) -> Self {
         if let Some((index, _)) = self.snapshot {
             // The new snapshot holds no data yet that has left the state.
             self.applier.facts.usage.retained_size = 0;
@@ -128,7 +128,7 @@ impl<M: StateMachine> MachineTask<M> {
         self
     }
 
-    /// The state machine, for [reads](Replica::read) while the task waits for its thread.
+    /// The state machine, for reads while the task waits for its thread.
     #[must_use]
     pub const fn machine(&self) -> &M {
         &self.applier.machine
@@ -184,8 +184,7 @@ impl<M: StateMachine> MachineTask<M> {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Takes the next work of the state machine. Returns `None` if there is none, or if another task is not finished.
-    /// Call it after [`poll`](Self::poll).
-    pub fn take_task(&mut self) -> Option<MachineTask<M>> {
+    pub(in crate::replica) fn take_task(&mut self) -> Option<MachineTask<M>> {
         if self.is_halted() || self.is_machine_away() {
             return None;
         }
@@ -240,8 +239,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Some(task)
     }
 
-    /// Takes back the state machine, and the results of its work. Call [`poll`](Self::poll) afterwards.
-    pub fn finish_task(&mut self, task: MachineTask<M>) {
+    /// Takes back the state machine, and the results of its work.
+    pub(in crate::replica) fn finish_task(&mut self, task: MachineTask<M>) {
         let MachineTask { applier, snapshot, frozen, work, placeholder, mut replies, mut events, backup: _ } = task;
         let work_done = applier.facts.usage.work_done.wrapping_sub(self.facts.usage.work_done);
         self.facts = applier.facts;
@@ -280,24 +279,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.snapshot_frozen(id, state, frozen);
         }
         self.run();
-    }
-
-    /// Runs all [`MachineTask`]s and [`SnapshotTask`](crate::replica::SnapshotTask)s in place, for a program without
-    /// threads. Call it after [`poll`](Self::poll). The server sends no heartbeats meanwhile, and has each new snapshot
-    /// in memory as a whole.
-    pub fn run_tasks(&mut self) {
-        loop {
-            if let Some(task) = self.take_task() {
-                let task = task.run(&mut |request| self.serve(request));
-                self.finish_task(task);
-            } else if let Some(task) = self.take_snapshot_task() {
-                let task = task.run(&mut |request| self.serve(request));
-                self.finish_snapshot_task(task);
-            } else {
-                return;
-            }
-            self.poll();
-        }
     }
 
     /// Whether a task has the state machine.

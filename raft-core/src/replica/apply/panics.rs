@@ -5,8 +5,8 @@
 //! command or the firing of timers. So the decision goes through the log:
 //!
 //! 1. The panic halts the server, because its state is half changed.
-//! 2. The next run rebuilds the state, but stops before that entry ([`Config::panic`](crate::Config::panic)). The
-//!    server is *blocked*: it refuses reads and writes, but still votes and replicates.
+//! 2. The next run rebuilds the state, but stops before that entry. The server is *blocked*:
+//!    it refuses reads and writes, but still votes and replicates.
 //! 3. An operator requests to skip the step. The leader checks that no server has applied it, and appends a
 //!    [`SkipDecision`] (`apply/skips.rs`).
 //! 4. Once that is committed, each server applies the entry without the step.
@@ -31,6 +31,7 @@ use crate::types::action::WriteOp;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic, SkipDecision, Skipped};
 use crate::types::error::{Fault, Refusal};
 use crate::types::message::StateDigest;
+use crate::types::message::cluster_request::ClusterRequest;
 use crate::types::notice::Notice;
 use crate::types::{Entry, LogIndex};
 
@@ -39,6 +40,8 @@ use crate::types::{Entry, LogIndex};
 pub(crate) struct Panics {
     /// The panic that has ended the previous run. `Some` while this server is blocked.
     pub(crate) blocking: Option<MachinePanic>,
+    /// The step that the operator has decided to skip in advance.
+    pub(crate) skip: Option<ApplyStep>,
     /// Whether the notice about that panic was queued.
     is_announced: bool,
     /// The decisions that follow the state with which this run has started, by the index of their own entries.
@@ -49,8 +52,8 @@ pub(crate) struct Panics {
 }
 
 impl Panics {
-    pub(crate) fn new(blocking: Option<MachinePanic>) -> Self {
-        Self { blocking, ..Self::default() }
+    pub(crate) fn new(blocking: Option<MachinePanic>, skip: Option<ApplyStep>) -> Self {
+        Self { blocking, skip, ..Self::default() }
     }
 
     /// Keeps the decisions equal to those in the log. Call it for each write to the storage.
@@ -116,8 +119,7 @@ impl Panics {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The panic for which this server awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator. It
     /// refuses reads and writes meanwhile.
-    #[must_use]
-    pub fn blocking_panic(&self) -> Option<&MachinePanic> {
+    pub(crate) fn blocking_panic(&self) -> Option<&MachinePanic> {
         self.panics.blocking.as_ref().filter(|_| !self.is_halted())
     }
 
@@ -142,6 +144,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         if is_in_snapshot || is_skip_committed {
             self.panics.blocking = None;
+            self.await_replay();
             self.notice(Notice::Unblocked);
         } else if decided_at.is_none() && step.index <= self.panics.applied_elsewhere {
             // Another server has applied the step, so the leader will not skip it. No decision will come, and the
@@ -150,6 +153,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else if !self.panics.is_announced {
             self.panics.is_announced = true;
             self.notice(Notice::Blocked(panic.into()));
+            if self.panics.skip == Some(step) {
+                self.request_unattended(ClusterRequest::Skip(step));
+            }
         }
     }
 

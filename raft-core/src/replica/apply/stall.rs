@@ -46,6 +46,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.task_timer = TaskTimer { last, ..TaskTimer::default() };
     }
 
+    /// Whether the running task began before the last tick.
+    pub(in crate::replica) const fn has_task_seen_tick(&self) -> bool {
+        self.is_machine_away() && self.task_timer.ticks > 0
+    }
+
     /// Whether the running task has taken too long, or a panic has blocked the state machine.
     pub(in crate::replica) fn is_stalled(&self) -> bool {
         let hangs = self.is_machine_away() && self.task_timer.ticks >= self.election_timeouts(STALL_TIMEOUTS);

@@ -73,7 +73,7 @@ struct OffsetRange {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The time since 1970 by the median of the voters' wall clocks, as of the last [`set_time`](Self::set_time). It's
+    /// The time since 1970 by the median of the voters' wall clocks, as of the last [`poll`](Self::poll). It's
     /// this server's own clock while it knows fewer than three.
     #[must_use]
     #[doc(hidden)]

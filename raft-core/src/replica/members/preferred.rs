@@ -1,4 +1,4 @@
-//! Moves the leadership to the *preferred leader*: a server that the application has chosen with `prefer_as_leader`.
+//! Moves the leadership to the *preferred leader*: a server that the application has chosen with `Input::Prefer`.
 //! That server asks for an ordinary leadership transfer, so the rules of voting do not change.
 //!
 //! Each transfer delays writes. So the server must have been a ready voter for a while, and each request doubles this
@@ -28,12 +28,9 @@ pub(super) struct Preference {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Sets whether this server is the preferred leader. With `Some`, it asks for a transfer once it has been a ready
-    /// voter for that number of ticks, unless its disk is low. The wait doubles after a failure or a short leadership.
-    ///
-    /// Prefer one server only. Pass `None` when a shutdown begins.
-    pub fn prefer_as_leader(&mut self, after_ticks: Option<u32>) {
-        if self.members.preference.first_wait != after_ticks {
+    /// Sets whether this server is the preferred leader. One that stops must not ask for the leadership.
+    pub(in crate::replica) fn prefer_as_leader(&mut self, after_ticks: Option<u32>) {
+        if self.members.preference.first_wait != after_ticks && self.stop.step.is_none() {
             self.members.preference = Preference { first_wait: after_ticks, ..Preference::default() };
             self.withdraw_transfer_request();
         }

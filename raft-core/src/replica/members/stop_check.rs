@@ -45,13 +45,8 @@ pub(super) struct StopCheck {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Checks whether the cluster continues if `server` is stopped now: the other voters must be a quorum of servers
-    /// that respond, reach each other, are [ready](crate::status::Readiness), have caught up and have free space. The
-    /// check reserves nothing, so stop one server at a time.
-    ///
-    /// The request gets one [reply](Self::next_reply) within two election timeouts: [`Outcome::Done`], or a refusal
-    /// with the reason.
-    pub fn check_stoppable(&mut self, request: RequestId, server: NodeId) {
+    /// Begins to check whether the cluster continues if `server` is stopped now.
+    pub(in crate::replica) fn check_stoppable(&mut self, request: RequestId, server: NodeId) {
         if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
         } else if self.members.stop_checks.len() >= super::REQUESTS_MAX {

@@ -75,8 +75,7 @@ impl SnapshotTask {
     }
 
     /// Does the work. `serve` passes a request to [`Replica::serve`], and returns its result.
-    #[must_use]
-    pub fn run(self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
+    pub(in crate::replica) fn run(self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
         let Self { snapshot, step } = self;
         let result = match step {
             SnapshotStep::Write(write) => write_state(snapshot, write, serve),
@@ -148,8 +147,8 @@ fn verify_state(
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Takes the next work on a snapshot, if there is any. Call it after [`poll`](Self::poll).
-    pub fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
+    /// Takes the next work on a snapshot, if there is any.
+    pub(in crate::replica) fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
         let task = self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())?;
         self.snapshot_tasks += 1;
         Some(task)

@@ -65,12 +65,11 @@ struct TimedCommit {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a command with these needs should wait, because this server already has as many uncommitted commands as
     /// the cluster can commit soon. Holding it back lets [urgent](CommandNeeds::is_urgent) commands overtake a bulk
-    /// load. [`submit`](Self::submit) accepts it either way.
+    /// load. `submit` accepts it either way.
     ///
     /// This is `false` for an urgent command, and while less than half of
     /// [`max_command_bytes`](crate::replica::Limits::max_command_bytes) waits.
-    #[must_use]
-    pub fn should_hold_back(&self, needs: &CommandNeeds) -> bool {
+    pub(super) fn should_hold_back(&self, needs: &CommandNeeds) -> bool {
         !needs.is_urgent && self.own_writes.congestion.is_full(self.own_writes.bytes(), self.window_bounds())
     }
 

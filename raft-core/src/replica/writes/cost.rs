@@ -1,7 +1,7 @@
 //! Admission control for writes: bounds the work and the growth that the log holds unapplied.
 //!
 //! A command in the log cannot be taken back, and all later writes wait for it. Without a bound, clients could fill the
-//! log with costly commands, hang up, and send more (fault P8). So `submit` asks `has_room` first.
+//! log with costly commands, hang up, and send more (fault P8). So `submit` asks `fits` first.
 //!
 //! Each command has a *cost*: one number for its work, its size and its growth. It counts at the *origin*, the server
 //! that has accepted the command, from the submission until that server has applied the command, or a later one.
@@ -45,15 +45,19 @@ pub(crate) struct PendingCost {
     applying: u64,
 }
 
-#[doc(hidden)]
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether this server can accept a command with this size and these needs. Otherwise [`submit`](Self::submit)
-    /// refuses it as [`Overloaded`](crate::error::Refusal::Overloaded). Always `true` once the submitted commands are
-    /// applied.
-    ///
-    /// This limits the [size](Limits::max_queued_bytes) of the unapplied commands, and their [cost](Self::cost_of).
+    /// Whether to pass a write of this size to the replica now. Otherwise keep it until earlier ones are applied: it
+    /// would be refused as [`Overloaded`](crate::error::Refusal::Overloaded), or would delay the
+    /// [urgent](CommandNeeds::is_urgent) commands behind it. A server that refuses all writes always has room.
     #[must_use]
     pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
+        let refuses_all = || self.is_halted() || self.blocked_at().is_some() || self.dispute().is_some();
+        (self.fits(bytes, needs) && !self.should_hold_back(needs)) || refuses_all()
+    }
+
+    /// Whether a command stays within the limits for the [size](Limits::max_queued_bytes) of the unapplied commands,
+    /// and for their [cost](Self::cost_of). Always `true` once the submitted commands are applied.
+    pub(super) fn fits(&self, bytes: usize, needs: &CommandNeeds) -> bool {
         let waiting = self.own_writes.bytes();
         let with_command = waiting.saturating_add(Batch::counted_bytes(&[])).saturating_add(bytes);
         // A single command may exceed the limit. Otherwise it could never be accepted.
@@ -62,8 +66,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the *cost* of a command: one number for its work, its size and its growth, in the units of
-    /// [`CommandNeeds::work`]. It counts until the command is applied, also after it was [cancelled](Self::cancel).
+    /// [`CommandNeeds::work`]. It counts until the command is applied, also after it was cancelled.
     #[must_use]
+    #[doc(hidden)]
     pub fn cost_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
         let pending = &self.own_writes.pending_cost;
         // A state that reports no size has no quota to protect.

@@ -69,14 +69,8 @@ impl LeaderClock {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Sets the clocks, from which a leader computes the [log time](crate::machine::LogTime). Call it directly before
-    /// each [`poll`](Self::poll): with a time from before a command was submitted, its timer could fire early. Without
-    /// these calls, log time stands still, a server that has been [ready](crate::status::Readiness) does not notice
-    /// that it falls behind, and a read or a forwarded command may wait for the round trip of earlier ones.
-    ///
-    /// `monotonic` may begin anywhere, but must not go back or jump. `unix` is the wall clock, since 1970. The servers
-    /// compare it, and the [dates in the log](crate::machine::LogTime::unix) follow the median of the voters.
-    pub fn set_time(&mut self, monotonic: Duration, unix: Duration) {
+    /// Sets the clocks, from which a leader computes the [log time](crate::machine::LogTime).
+    pub(in crate::replica) fn set_time(&mut self, monotonic: Duration, unix: Duration) {
         self.time = monotonic;
         if self.node.role() == RoleName::Leader {
             let elected_at = *self.clock.elected_at.get_or_insert(monotonic);

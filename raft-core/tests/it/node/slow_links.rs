@@ -1,6 +1,7 @@
 //! Large messages that need longer than an election timeout (fault N12).
 
 use raft_core::message::{Body, ReadId};
+use raft_core::replica::Input;
 use raft_core::status::RoleName;
 use raft_core::{Action, Event, NodeId};
 
@@ -110,7 +111,7 @@ fn n12_a_follower_that_drops_entries_for_lack_of_space_reports_no_progress() {
         servers.submit(1, &[1]);
         servers.settle();
         servers.run(ELECTION_TIMEOUT);
-        servers[2].receiving(NodeId(1));
+        servers[2].accept(Input::Receiving(NodeId(1)));
         servers[2].tick();
         servers[2].transport_mut().iter().any(|message| matches!(message.body, Body::Receiving))
     });

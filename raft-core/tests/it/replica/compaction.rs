@@ -243,7 +243,7 @@ fn p8_a_restore_that_fails_after_discarding_the_state_allows_no_read_and_halts_t
     receive(server, forged(b"short", Sum::default().digest()));
     server.poll();
     let task = server.take_task().unwrap().run(&mut |request| server.serve(request));
-    assert!(task.is_state_unverified());
+    assert!(matches!(&task, raft_core::replica::Task::Machine(task) if task.is_state_unverified()));
     server.finish_task(task);
     assert!(server.is_halted());
 }

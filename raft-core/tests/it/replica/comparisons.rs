@@ -89,7 +89,7 @@ fn a1_a_server_that_stops_has_its_state_recorded_while_writes_continue() {
     for id in [1, 2] {
         let mut servers = Servers::plain(5);
         servers.increment(1, 1);
-        servers[id].request_digest_entry();
+        servers[id].stop_for_digest();
         while servers[id].awaits_digest_entry() {
             servers.submit(3, &[1]);
             servers.run(1);
@@ -106,7 +106,7 @@ fn a1_a_server_without_a_quorum_gives_up_the_digest_entry() {
     let mut servers = Servers::plain(3);
     servers.increment(1, 1);
     servers.cut = Some(1);
-    servers[1].request_digest_entry();
+    servers[1].stop_for_digest();
     assert!(servers[1].awaits_digest_entry());
     servers.run_until(|servers| !servers[1].awaits_digest_entry());
 }
@@ -196,6 +196,7 @@ fn a2_a_dispute_refuses_waiting_reads_and_new_ones_without_a_confirmation() {
     servers[2].storage_mut().poisoned = true;
     servers.settle();
     let last = servers.query(2);
+    servers.settle();
     assert_eq!(servers.outcome(last), Outcome::Refused(Refusal::Halted));
 }
 

@@ -3,8 +3,9 @@
 use raft_core::error::Refusal;
 use raft_core::machine::CommandNeeds;
 use raft_core::replica::{ClusterRequest, Outcome};
-use raft_core::{Config, Message, NodeId, Replica};
+use raft_core::{Config, Message, NodeId};
 
+use crate::support::server::Server;
 use crate::support::servers::{Servers, TICK};
 use crate::support::sum::COSTLY;
 
@@ -31,7 +32,7 @@ fn paused_cluster(quota: Option<u64>) -> Servers {
 
 /// Returns the sum after all accepted commands.
 fn resume(servers: &mut Servers) -> u64 {
-    servers.run_tasks = Replica::run_tasks;
+    servers.run_tasks = Server::run_tasks;
     servers.run(20);
     servers[1].machine().unwrap().sum
 }
@@ -77,7 +78,7 @@ fn p8_a_leader_that_is_behind_appends_no_forwarded_writes() {
     servers.submit(1, &[1]);
     servers.settle();
     let task = servers[1].take_task().unwrap();
-    servers.run_tasks = Replica::run_tasks;
+    servers.run_tasks = Server::run_tasks;
     servers.run(Config::new(NodeId(1)).election_timeout_ticks);
     let request = servers.submit(2, &[1]);
     servers.run(3);
@@ -115,11 +116,11 @@ fn p8_a_bulk_load_waits_outside_the_log_and_an_urgent_write_overtakes_it() {
     // Returns how many commands of 50 bytes the leader takes at once. Their commit then takes this number of ticks.
     let burst = |servers: &mut Servers, ticks: u32| {
         let mut commands = 0;
-        while !servers[1].should_hold_back(&bulk) {
+        while servers[1].has_room(50, &bulk) {
             servers.submit(1, &[0; 50]);
             commands += 1;
         }
-        assert!(!servers[1].should_hold_back(&urgent));
+        assert!(servers[1].has_room(50, &urgent));
         let appends = servers.withhold(Message::carries_data);
         servers.now += ticks * TICK;
         servers.in_flight.extend(appends);

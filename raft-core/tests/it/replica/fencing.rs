@@ -3,7 +3,7 @@
 use raft_core::Term;
 use raft_core::error::Refusal;
 use raft_core::message::Body;
-use raft_core::replica::{Outcome, RequestId};
+use raft_core::replica::{Operation, Outcome, RequestId};
 
 use crate::support::servers::Servers;
 
@@ -11,7 +11,7 @@ const LOST: Outcome = Outcome::Refused(Refusal::LeadershipLost);
 
 fn submit(servers: &mut Servers, on: u32, amount: u8, term: Term) -> RequestId {
     let request = servers.next_request();
-    servers[on].submit_as_leader(request, &[amount], term);
+    servers[on].begin(request, Operation::Write { command: &[amount], term: Some(term) });
     servers.settle();
     request
 }

@@ -2,11 +2,12 @@
 
 use raft_core::error::{ConfigError, PeerFault, Refusal, StartError};
 use raft_core::message::Body;
-use raft_core::replica::{Limits, Outcome, RequestId};
+use raft_core::replica::{Clients, Input, Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::{Config, MemStorage, Message, NodeId, Replica};
 
 use crate::support::cluster::storage;
+use crate::support::server::Server;
 use crate::support::servers::{Servers, transfer};
 use crate::support::sum::Sum;
 
@@ -38,7 +39,7 @@ fn is_forward(message: &Message) -> bool {
 /// No server has a watcher, so the leader announces only the commits that a follower has asked for.
 fn cluster() -> Servers {
     let mut servers = Servers::plain(3);
-    servers.running.values_mut().for_each(|server| server.set_watched(false));
+    servers.running.values_mut().for_each(|server| server.accept(Input::Clients(Clients::default())));
     servers.run(2 * Config::new(NodeId(1)).election_timeout_ticks);
     servers
 }
@@ -82,7 +83,7 @@ fn a_slow_leader_receives_few_copies_of_a_burst() {
     let mut forwards = servers.withhold(is_forward);
     assert_eq!(forwards.len(), 6, "the last batch is not full");
     for _ in 0..50 {
-        servers.running.values_mut().for_each(Replica::tick);
+        servers.running.values_mut().for_each(Server::tick);
         forwards.extend(servers.withhold(is_forward));
     }
     assert_eq!(forwards.len(), 6 + 3);
@@ -94,7 +95,7 @@ fn a_slow_leader_receives_few_copies_of_a_burst() {
 fn a_batch_is_sent_again_at_the_next_tick_if_the_transport_has_lost_it() {
     let mut servers = cluster();
     let (request, _) = servers.forward(1);
-    servers[2].unreachable(NodeId(1));
+    servers[2].accept(Input::Unreachable(NodeId(1)));
     servers.run_only(&[2], 1);
     assert_eq!(servers.reply(request), "1");
 }
@@ -152,7 +153,10 @@ fn writes_wait_for_a_leader_within_the_budget() {
     servers.cut = Some(2);
     servers.run_only(&[2], 40);
     assert_eq!(servers[2].status().role, RoleName::PreCandidate);
-    let needs = &raft_core::machine::CommandNeeds::of_version(1);
+    // The window for bulk loads doesn't apply to an urgent command.
+    let mut needs = raft_core::machine::CommandNeeds::of_version(1);
+    needs.is_urgent = true;
+    let needs = &needs;
     assert!(servers[2].has_room(usize::MAX, needs), "nothing waits");
     let requests = [(); 4].map(|()| servers.submit(2, &[1; 100]));
     servers.settle();
@@ -209,10 +213,10 @@ fn p9_a_task_decodes_a_forwarded_batch() {
     let (_, batch) = servers.forward(1);
     let leader = &mut servers[1];
     let last_index = leader.status().last_index;
-    let task = leader.begin_receive(batch).unwrap();
+    leader.accept(Input::Message(batch));
     leader.poll();
     assert_eq!(leader.status().last_index, last_index);
-    leader.finish_receive(task.run());
+    assert!(leader.run_next_task());
     leader.poll();
     assert_eq!(leader.status().last_index, last_index.next());
 }

@@ -35,9 +35,8 @@ fn refusals(servers: &mut Servers) -> [Option<Refusal>; 3] {
 }
 
 /// The log does not grow by itself afterwards.
-fn request_digest_entry(servers: &mut Servers) {
-    servers[1].request_digest_entry();
-    servers.run_until(|servers| !servers[1].awaits_digest_entry());
+fn await_digest_entry(servers: &mut Servers) {
+    timeouts(servers, &[1, 2, 3], 4);
 }
 
 fn fill_disks(servers: &mut Servers, ids: &[u32]) {
@@ -115,7 +114,7 @@ fn d17_a_leader_without_space_transfers_its_leadership_only_if_that_helps() {
 #[test]
 fn d17_scarce_space_causes_one_compaction_of_the_whole_log() {
     let mut servers = cluster(|_, limits| limits.snapshot_every_bytes = Some(1 << 20));
-    request_digest_entry(&mut servers);
+    await_digest_entry(&mut servers);
     servers[1].storage_mut().growth_bytes = 110;
     timeouts(&mut servers, &[1, 2, 3], 3);
     let status = servers[1].status();
@@ -179,7 +178,7 @@ fn d17_a_large_entry_is_not_sent_again_and_again_to_a_follower_that_drops_it() {
     });
     fill_disks(&mut servers, &[3]);
     assert_eq!(refusal(&mut servers, 1, &[1; 8000]), None);
-    request_digest_entry(&mut servers);
+    await_digest_entry(&mut servers);
     servers.is_lost = |message| matches!(&message.body, Body::AppendEntries(it) if !it.entries.is_empty());
     timeouts(&mut servers, &[1, 2, 3], 9);
     assert_eq!(servers.undelivered.len(), 0);

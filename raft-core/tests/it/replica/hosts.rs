@@ -2,7 +2,7 @@
 
 use raft_core::error::{GroupError, Refusal};
 use raft_core::internals::{Groups, OpenMode, Route, Scheduler};
-use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::replica::{ClusterRequest, Input, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Config, Event, GroupId, LogIndex, NodeId, StateMachine as _};
 
@@ -172,7 +172,7 @@ fn sixteen_preferred_leaders_ask_at_once() {
     let scheduler = &mut Scheduler::default();
     let mut groups = [(); 20].map(|()| {
         let mut servers = Servers::plain(2);
-        servers[2].prefer_as_leader(Some(5));
+        servers[2].accept(Input::Prefer(Some(5)));
         servers
     });
     let mut counts = Vec::new();

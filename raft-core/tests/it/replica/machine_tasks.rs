@@ -1,13 +1,14 @@
 //! Slow state machines, which work on another thread (faults P4, A6).
 
-use raft_core::replica::{MachineTask, Outcome};
+use raft_core::LogIndex;
+use raft_core::replica::{Outcome, Task};
 use raft_core::status::{Notice, RoleName};
-use raft_core::{LogIndex, Replica};
 
+use crate::support::server::Server;
 use crate::support::servers::{Servers, transfer};
 use crate::support::sum::Sum;
 
-type Tasks = Vec<Option<MachineTask<Sum>>>;
+type Tasks = Vec<Option<Task<Sum>>>;
 
 /// Three servers whose tasks the test runs. The log keeps two entries below a snapshot.
 fn cluster() -> Servers {
@@ -30,7 +31,7 @@ fn finish_tasks(servers: &mut Servers, tasks: Tasks) {
         }
     }
     servers.collect();
-    servers.run_tasks = Replica::run_tasks;
+    servers.run_tasks = Server::run_tasks;
     servers.settle();
 }
 

@@ -1,5 +1,6 @@
 //! Tests of whole servers: `Replica` and `Recovery`.
 
+mod callers;
 mod clocks;
 mod cluster_requests;
 mod compaction;
@@ -28,6 +29,7 @@ mod snapshots_under_load;
 mod sole_founder;
 mod state_digests;
 mod step_observer;
+mod stops;
 mod timers;
 mod unreadable;
 mod vacancy;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_core::error::{Fault, Refusal, RestoreError};
 use raft_core::machine::{ApplyStep, FrozenState, LogTime, MachineCall, MachineUsage, Position, SnapshotReader};
 use raft_core::message::Body;
-use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::replica::{ClusterRequest, Outcome, StateAccess};
 use raft_core::{Bytes, Digest, LogIndex, NodeId, StateMachine};
 
 use crate::support::cluster::digest;
@@ -74,14 +74,16 @@ fn supervise(servers: &mut Servers<Text>) {
         for id in Vec::from_iter(servers.running.keys().copied()) {
             if let Some(Fault::Panicked(panic)) = servers[id].node().status().fault {
                 let storage = servers.stop(id);
-                servers.start(id, Some(storage), |config| config.panic = Some(panic.clone()));
+                servers.supervision.panic = Some(panic);
+                servers.start(id, Some(storage), |_| ());
             }
         }
     }
 }
 
 fn panicked_step(servers: &Servers<Text>) -> ApplyStep {
-    servers[2].blocking_panic().unwrap().step
+    let StateAccess::Blocked(panic) = servers[2].access() else { panic!("not blocked") };
+    panic.step
 }
 
 fn skip(servers: &mut Servers<Text>, step: ApplyStep) -> Outcome {
@@ -154,7 +156,7 @@ fn a5_a_new_release_cannot_skip_a_command_of_the_past() {
     (1..=3).for_each(|id| servers.restart(id));
     supervise(&mut servers);
     assert!(servers.running.values().any(|it| matches!(it.status().fault, Some(Fault::PanickedOnApplied(_)))));
-    assert!(servers.running.values().all(|it| it.blocking_panic().is_none()));
+    assert!(servers.running.values().all(|it| !matches!(it.access(), StateAccess::Blocked(_))));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use raft_core::NodeId;
 use raft_core::message::Body;
-use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::replica::{ClusterRequest, Input, Outcome};
 
 use crate::support::servers::{Server, Servers, TICK, transfer};
 use crate::support::sum::Sum;
@@ -12,7 +12,7 @@ const WAIT: u32 = 50;
 /// Server 1 leads, and server 3 is preferred.
 fn servers() -> Servers {
     let mut servers = Servers::stopped(|_| Sum { has_size: true.into(), ..Sum::default() }).started();
-    servers[3].prefer_as_leader(Some(WAIT));
+    servers[3].accept(Input::Prefer(Some(WAIT)));
     servers
 }
 
@@ -50,7 +50,7 @@ fn the_wait_doubles_after_a_failed_transfer() {
 #[test]
 fn a_server_that_is_stopping_or_lacks_space_does_not_ask() {
     let obstacles: [fn(&mut Server); 3] = [
-        |server| server.prefer_as_leader(None),
+        |server| server.accept(Input::Prefer(None)),
         |server| server.storage_mut().is_full = true,
         |server| server.storage_mut().growth_bytes = 0,
     ];

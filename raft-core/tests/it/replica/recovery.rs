@@ -11,7 +11,7 @@ use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Limits, RequestId};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Damage, DamagedStorage, FormerMembership, GapState, HardState, Incarnation, LineageId};
-use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Replica, Term};
+use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Term};
 
 use crate::support::cluster::storage_on;
 use crate::support::servers::{Server, Servers, address, replica, transfer};
@@ -220,7 +220,7 @@ fn d8_a_server_is_reset_if_every_peer_has_compacted_the_missing_entries() {
     let mut servers = Servers::plain_with(3, |config, _| config.tail_entries = 0);
     servers.submit(1, &[1]);
     servers.settle();
-    servers.running.values_mut().for_each(Replica::create_snapshot);
+    servers.running.values_mut().for_each(|server| server.create_snapshot());
     servers.settle();
     let files = Files { incarnation: Incarnation(3), ..files((1, 1)) };
     let mut servers = Servers::with_damaged(servers.running.into_values().take(2), recovery(3, 3, files));

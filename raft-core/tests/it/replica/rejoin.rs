@@ -142,7 +142,8 @@ fn m10_a_learner_with_an_empty_disk_becomes_a_voter_only_if_it_awaited_its_vote(
 #[test]
 fn m10_a_server_whose_storage_was_deleted_does_not_rejoin() {
     let mut servers = voters();
-    servers.start(3, None, |config| config.was_deleted = true);
+    servers.supervision.was_deleted = true;
+    servers.start(3, None, |_| ());
     assert_leader_appends_nothing(&mut servers, LONG_WAIT);
     assert!(!servers[3].is_rejoining());
 }

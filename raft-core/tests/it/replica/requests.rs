@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use raft_core::config::MembershipChange;
 use raft_core::error::Refusal;
 use raft_core::message::Body;
-use raft_core::replica::{ClusterRequest, Outcome, RequestId};
+use raft_core::replica::{ClusterRequest, Input, Outcome, RequestId};
 use raft_core::status::{Notice, ProgressState, ReadKind, RoleName};
 use raft_core::{LogIndex, Message, NodeId, StateMachine, Term};
 
@@ -64,6 +64,7 @@ fn a_confirmed_read_is_refused_if_the_server_halts_before_the_reply_is_taken() {
     let mut servers = Servers::plain(1);
     servers.increment(1, 1);
     let [_, second] = [(); 2].map(|()| servers.query(1));
+    servers[1].poll();
     let first = servers[1].next_reply().unwrap();
     assert_eq!(first.outcome, Outcome::Readable { index: LogIndex(2), kind: ReadKind::Quorum });
     servers[1].storage_mut().fail = true;
@@ -121,14 +122,14 @@ fn operator_requests_reach_the_node() {
         followers.into_iter().find(|(id, _)| *id == NodeId(peer)).map(|(_, progress)| progress.state())
     };
     assert_eq!(state(&servers, 2), Some(ProgressState::Replicate));
-    servers[1].unreachable(NodeId(2));
+    servers[1].accept(Input::Unreachable(NodeId(2)));
     assert_eq!(state(&servers, 2), Some(ProgressState::Probe));
     servers.settle();
     servers.request(1, transfer(Some(2)));
     servers.settle();
     let roles = |servers: &Servers| servers.running.values().map(|server| server.status().role).collect::<Vec<_>>();
     assert_eq!(roles(&servers), [RoleName::Follower, RoleName::Leader, RoleName::Follower]);
-    servers[2].resign_leadership();
+    servers.request(2, transfer(None));
     servers.settle();
     assert_eq!(roles(&servers)[1], RoleName::Follower);
     let leader = servers.leader();

@@ -2,9 +2,10 @@
 //! (fault N5).
 
 use raft_core::message::Body;
-use raft_core::replica::Outcome;
-use raft_core::{LogIndex, Replica, Storage};
+use raft_core::replica::{Input, Outcome};
+use raft_core::{LogIndex, Storage};
 
+use crate::support::server::Server;
 use crate::support::servers::Servers;
 
 /// Each command fills a batch.
@@ -43,7 +44,7 @@ impl Servers {
 
     /// Waits until each request has been applied, or refused for lack of room, and all servers have the same state.
     fn assert_recovers(&mut self) {
-        self.run_until(|servers| servers.running.values().all(Replica::is_idle));
+        self.run_until(|servers| servers.running.values().all(|server| server.is_idle()));
         self.converge();
         assert!(self.outcomes.values().all(|it| matches!(it, Outcome::Applied { .. } | Outcome::Refused(_))));
         let sums = [1, 2, 3].map(|id| self[id].machine().unwrap().sum);
@@ -69,7 +70,7 @@ fn n5_a_follower_with_a_slow_disk_gets_only_one_window_of_entries() {
     for _ in 0..5 {
         servers.flood(&[1, 2, 3]);
         // After a lost connection, the leader begins a new window.
-        servers[1].unreachable(3.into());
+        servers[1].accept(Input::Unreachable(3.into()));
     }
     assert!(servers[1].status().commit_index > LogIndex(100), "the others continue");
     // The append that fills the window may exceed it, so two appends with two entries each fit.
@@ -118,7 +119,7 @@ fn n5_a_slow_state_machine_gets_its_entries_from_the_storage() {
     assert!(!is_in_memory(first_unapplied));
     assert!(is_in_memory(servers[3].status().last_index));
 
-    servers.run_tasks = Replica::run_tasks;
+    servers.run_tasks = Server::run_tasks;
     servers.assert_recovers();
 }
 
@@ -128,8 +129,10 @@ fn n5_forwarded_batches_do_not_pile_up_behind_a_slow_decoder() {
     servers.submit(2, &COMMAND);
     let forward = servers.withhold(|message| matches!(message.body, Body::Forward(_))).remove(0);
 
-    let tasks: Vec<_> = (0..100).filter_map(|_| servers[1].begin_receive(forward.clone())).collect();
-    assert_eq!(tasks.len(), 2000 / forward.stored_bytes() + 1);
-    tasks.into_iter().for_each(|task| servers[1].finish_receive(task.run()));
-    assert!(servers[1].begin_receive(forward).is_some(), "finished tasks make room");
+    let mut receive = |copies| {
+        (0..copies).for_each(|_| servers[1].accept(Input::Message(forward.clone())));
+        std::iter::from_fn(|| servers[1].run_next_task().then_some(())).count()
+    };
+    assert_eq!(receive(100), 2000 / forward.stored_bytes() + 1);
+    assert_eq!(receive(1), 1, "finished tasks make room");
 }

@@ -16,6 +16,7 @@ use raft_core::{
 
 use crate::support::cluster::{digest, snapshot_chunks};
 use crate::support::messages::{append_entries, message, receive};
+use crate::support::server::Server;
 use crate::support::servers::{Servers, poll_and_apply, poll_and_run};
 use crate::support::single_node::{SingleNode, chunk, install, meta, noops, write};
 
@@ -358,7 +359,7 @@ impl StateMachine for ChunkedMachine {
     }
 }
 
-type ChunkedServer = Replica<MemStorage, Vec<Message>, ChunkedMachine>;
+type ChunkedServer = Server<ChunkedMachine, MemStorage, Vec<Message>>;
 
 /// A single server with this state.
 fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
@@ -366,7 +367,8 @@ fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
     config.max_chunk_bytes = chunk;
     config.tail_entries = 0;
     let storage = MemStorage::new(Configuration::new([NodeId(1)]), Incarnation::UNKNOWN);
-    let mut server = Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap();
+    let mut server =
+        Server::of(Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap());
     server.campaign();
     poll_and_run(&mut server);
     server.submit(RequestId(1), bytes);
@@ -411,7 +413,7 @@ fn s13_commands_are_applied_while_a_task_writes_and_verifies_the_frozen_state() 
     server.create_snapshot();
     poll_and_apply(&mut server);
     let mut progress = Vec::new();
-    while let Some(task) = server.take_snapshot_task() {
+    while let Some(task) = server.next_task() {
         let task = task.run(&mut |request| {
             let response = server.serve(request);
             server.submit(RequestId(9), b"later");
@@ -421,7 +423,7 @@ fn s13_commands_are_applied_while_a_task_writes_and_verifies_the_frozen_state() 
             progress.extend(server.status().snapshot_progress);
             response
         });
-        server.finish_snapshot_task(task);
+        server.finish_task(task);
         poll_and_apply(&mut server);
     }
     let total = 5 * MIB / 2;
@@ -440,7 +442,7 @@ fn s13_a_task_waits_while_the_disk_is_behind() {
     server.create_snapshot();
     poll_and_apply(&mut server);
     let mut accepted = Vec::new();
-    let _ = server.take_snapshot_task().unwrap().run(&mut |request| {
+    let _ = server.next_task().unwrap().run(&mut |request| {
         accepted.push(server.is_ready_for(&request));
         if !server.is_ready_for(&request) {
             poll_and_apply(&mut server);
@@ -457,23 +459,23 @@ fn a_frozen_state_that_is_not_needed_is_released_and_its_task_has_no_effect() {
     server.create_snapshot();
     poll_and_apply(&mut server);
     let state = Arc::downgrade(&server.machine().unwrap().state);
-    let task = server.take_snapshot_task().unwrap();
+    let task = server.next_task().unwrap();
     // The leader of a later term sends a newer snapshot.
     receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();
     let restore = server.take_task().unwrap().run(&mut |request| server.serve(request));
     server.finish_task(restore);
     let task = task.run(&mut |request| server.serve(request));
-    server.finish_snapshot_task(task);
+    server.finish_task(task);
     poll_and_apply(&mut server);
     assert_eq!(
         (server.machine().unwrap().state.as_slice(), server.status().snapshot_index),
         (&b"xyz"[..], LogIndex(9))
     );
     assert_eq!((state.upgrade(), server.status().snapshot_progress), (None, None));
-    let discard = server.take_snapshot_task().unwrap().run(&mut |request| panic!("{request:?}"));
-    server.finish_snapshot_task(discard);
-    assert!(server.take_snapshot_task().is_none() && !server.is_halted());
+    let discard = server.next_task().unwrap().run(&mut |request| panic!("{request:?}"));
+    server.finish_task(discard);
+    assert!(server.next_task().is_none() && !server.is_halted());
 }
 
 #[test]
@@ -488,7 +490,7 @@ fn p9_a_task_drops_the_state_of_a_cancelled_snapshot() {
     let restore = server.take_task().unwrap().run(&mut |request| server.serve(request));
     server.finish_task(restore);
     assert!(state.upgrade().is_some());
-    let _finished = server.take_snapshot_task().unwrap().run(&mut |request| panic!("{request:?}"));
+    let _finished = server.next_task().unwrap().run(&mut |request| panic!("{request:?}"));
     assert_eq!(state.upgrade(), None);
 }
 
@@ -513,7 +515,7 @@ fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
 }
 
 /// A leader drops the messages of servers that are not members (fault N6).
-fn add_server_2(server: &mut raft_core::Replica<impl Storage, impl raft_core::Transport, impl StateMachine>) {
+fn add_server_2(server: &mut Server<impl StateMachine, impl Storage, impl raft_core::Transport>) {
     let request = raft_core::replica::RequestId(u64::MAX);
     server.request(
         request,

@@ -5,17 +5,19 @@ use raft_core::message::{
     RequestVoteResponse,
 };
 use raft_core::storage::Incarnation;
-use raft_core::{Action, Entry, LogIndex, Message, NodeId, Replica, StateMachine, Storage, Term, Transport};
+use raft_core::{Action, Entry, LogIndex, Message, NodeId, StateMachine, Storage, Term, Transport};
 
 use crate::support::cluster::entries;
+use crate::support::server::Server;
 
 pub fn message(from: u32, to: u32, term: u64, body: Body) -> Message {
     Message::new(NodeId(from), NodeId(to), Term(term), body)
 }
 
 /// Passes a message to a server, with the settings of that server.
-pub fn receive(server: &mut Replica<impl Storage, impl Transport, impl StateMachine>, message: Message) {
-    server.receive(Message { settings: server.node().settings_digest(), ..message });
+pub fn receive(server: &mut Server<impl StateMachine, impl Storage, impl Transport>, message: Message) {
+    let settings = server.node().settings_digest();
+    server.receive(Message { settings, ..message });
 }
 
 /// The messages among these actions that go to `to`.

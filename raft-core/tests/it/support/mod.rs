@@ -9,6 +9,7 @@ pub mod faulty_storage;
 pub mod founders;
 pub mod messages;
 pub mod outbox;
+pub mod server;
 pub mod servers;
 pub mod single_node;
 pub mod sum;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_core::error::StartError;
-use raft_core::internals::Recovery;
+use raft_core::internals::{Recovery, Supervision};
 use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Limits, Outcome, RequestId};
 use raft_core::status::{MemberRole, Notice, RoleName};
@@ -17,11 +17,10 @@ use raft_core::{Bytes, Config, Configuration, MemStorage, Message, NodeId, Repli
 use crate::support::cluster::storage;
 use crate::support::controlled_storage::ControlledStorage;
 use crate::support::outbox::Outbox;
+pub use crate::support::server::Server;
 use crate::support::sum::Sum;
 
 pub const TICK: Duration = Duration::from_millis(10);
-
-pub type Server<M = Sum> = Replica<ControlledStorage, Outbox, M>;
 
 type Configure = dyn Fn(&mut Config, &mut Limits);
 
@@ -31,6 +30,8 @@ pub struct Servers<M = Sum> {
     pub machine: Box<dyn Fn(u32) -> M>,
     /// Changes the defaults at each start of a server.
     pub configure: Box<Configure>,
+    /// Applies to the next start only.
+    pub supervision: Supervision,
     /// Follows each poll of a server. By default, it runs all tasks at once.
     pub run_tasks: fn(&mut Server<M>),
     /// Whether the servers have addresses. Their transport then reaches only those in `Replica::peers`.
@@ -118,7 +119,8 @@ impl<M: StateMachine> Servers<M> {
         Self {
             machine: Box::new(machine),
             configure: Box::new(|_, _| ()),
-            run_tasks: Replica::run_tasks,
+            supervision: Supervision::new(M::check_command),
+            run_tasks: Server::run_tasks,
             has_addresses: true,
             now: Duration::ZERO,
             wall_clock: |_, now| now,
@@ -174,9 +176,11 @@ impl<M: StateMachine> Servers<M> {
         (self.configure)(&mut config, &mut limits);
         change(&mut config);
         let storage = storage.unwrap_or_else(|| empty_storage(self.counter));
-        let server = Replica::new(config, limits, ControlledStorage::new(storage), Outbox::default(), machine)?;
+        let supervision = std::mem::replace(&mut self.supervision, Supervision::new(M::check_command));
+        let storage = ControlledStorage::new(storage);
+        let server = Replica::supervised(config, limits, storage, Outbox::default(), machine, supervision)?;
         let server = server.with_step_observer(ControlledStorage::record_event, ControlledStorage::record_actions);
-        self.running.insert(id, server);
+        self.running.insert(id, Server::of(server));
         Ok(())
     }
 
@@ -226,7 +230,7 @@ impl<M: StateMachine> Servers<M> {
     #[track_caller]
     pub fn converge(&mut self) {
         self.run_until(|servers| {
-            let mut nodes = servers.running.values().map(Replica::node);
+            let mut nodes = servers.running.values().map(|server| server.node());
             let leader = nodes.clone().find(|node| node.role() == RoleName::Leader).map(|node| node.status());
             leader
                 .is_some_and(|it| nodes.all(|node| (node.leader(), node.last_applied()) == (it.leader, it.last_index)))
@@ -424,17 +428,16 @@ impl<M> IndexMut<u32> for Servers<M> {
 }
 
 /// Polls a server, and runs all its tasks.
-pub fn poll_and_run(server: &mut Replica<impl Storage, impl Transport, impl StateMachine>) {
+pub fn poll_and_run(server: &mut Server<impl StateMachine, impl Storage, impl Transport>) {
     server.poll();
     server.run_tasks();
 }
 
 /// Polls a server, and runs the tasks of its state machine, but not those that write or verify a snapshot.
-pub fn poll_and_apply(server: &mut Replica<impl Storage, impl Transport, impl StateMachine>) {
+pub fn poll_and_apply(server: &mut Server<impl StateMachine, impl Storage, impl Transport>) {
     server.poll();
     while let Some(task) = server.take_task() {
-        let task = task.run(&mut |request| server.serve(request));
-        server.finish_task(task);
+        server.run_task(task);
         server.poll();
     }
 }
@@ -449,6 +452,7 @@ pub fn booted(mut config: Config) -> Config {
 /// A server outside a cluster.
 pub fn replica(config: Config, limits: Limits, storage: MemStorage) -> Result<Server, StartError> {
     Replica::new(booted(config), limits, ControlledStorage::new(storage), Outbox::default(), Sum::default())
+        .map(Server::of)
 }
 
 pub fn empty_storage(incarnation: u64) -> MemStorage {

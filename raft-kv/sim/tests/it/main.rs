@@ -11,7 +11,6 @@
 mod disk;
 mod linearizability;
 mod regressions;
-mod same_paths;
 mod scenarios;
 
 /// With `UPDATE=1` the file is written instead.

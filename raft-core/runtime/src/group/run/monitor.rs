@@ -1,7 +1,7 @@
 //! Writes the log lines and the metrics of a run. `Run` passes each notice and each iteration to it. Nothing here
 //! affects the replica.
 
-use std::time::Instant;
+use std::time::Duration;
 
 use metrics::{counter, histogram};
 use raft_core::status::Notice;
@@ -51,7 +51,7 @@ impl Monitor {
     pub(super) fn record_iteration(
         &mut self,
         replica: &mut Replica<impl Storage, Outbox, impl StateMachine>,
-        now: Instant,
+        now: Duration,
     ) {
         let node = replica.node();
         if let Some(duration) = self.commit_timer.update(node, now) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::config::MembershipChange;
 use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
-use raft_core::replica::{ClusterRequest, RequestId};
+use raft_core::replica::{ClusterRequest, Deadline, Input, Now, Operation, Output, RequestId};
 use raft_core::status::RoleName;
 use raft_core::storage::Incarnation;
 use raft_core::{Configuration, Digest, LogIndex, Message, NodeId, Replica, StateMachine};
@@ -182,17 +182,22 @@ impl TestGroup {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let fail = |failure: Failure| panic!("{failure}");
         give(server);
-        server.poll();
-        server.run_tasks();
+        server.run_tasks(Now::default());
         self.oracle.stepped(NodeId(id), server).unwrap_or_else(fail);
         self.oracle.take_applied(NodeId(id));
         for message in std::mem::take(server.transport_mut()) {
             self.oracle.sent(&message).unwrap_or_else(fail);
             self.network.push(message);
         }
-        while let Some(reply) = server.next_reply() {
-            self.oracle.replied(NodeId(id), &reply).unwrap_or_else(fail);
+        while let Some(output) = server.next_output() {
+            if let Output::Reply(reply) = output {
+                self.oracle.replied(NodeId(id), &reply).unwrap_or_else(fail);
+            }
         }
+    }
+
+    pub(super) fn accept(&mut self, id: u32, input: Input<'_, WatchedMachine<SumMachine>>) {
+        self.input(id, |server| server.accept(Now::default(), input));
     }
 
     /// Makes the writes of a server durable.
@@ -207,21 +212,21 @@ impl TestGroup {
     /// Delivers the message at this position of `network`.
     pub(super) fn deliver(&mut self, at: usize) {
         let message = self.network.swap_remove(at);
-        self.input(message.to.0, |server| server.receive(message));
+        self.accept(message.to.0, Input::Message(message));
     }
 
     pub(super) fn submit(&mut self, id: u32) {
         self.requests += 1;
         let command = [u8::try_from(self.requests % 251).unwrap()];
         let request = RequestId(self.requests);
-        self.input(id, |server| server.submit(request, &command));
+        self.accept(id, Input::Request(request, Deadline::NEVER, Operation::Write { command: &command, term: None }));
     }
 
     pub(super) fn read(&mut self, id: u32) {
         self.requests += 1;
         let request = RequestId(self.requests);
         self.oracle.read_arrived(NodeId(id), request);
-        self.input(id, |server| server.read(request));
+        self.accept(id, Input::Request(request, Deadline::NEVER, Operation::Read));
     }
 
     /// Returns the leader with the highest term.
@@ -236,22 +241,27 @@ impl TestGroup {
         self.settle();
     }
 
-    /// Asks the leader, if there is one, for a membership change, and does not wait for the reply.
+    /// Asks the leader, if there is one, for a membership change.
     fn change(&mut self, change: MembershipChange) {
         if let Some(id) = self.leader() {
-            self.input(id, |server| {
-                let request = RequestId(u64::MAX);
-                server.request(request, ClusterRequest::SetMembers(change));
-                server.cancel(|open| open == request);
-            });
+            self.request(id, ClusterRequest::SetMembers(change));
         }
+    }
+
+    /// Makes a request, and does not wait for the reply.
+    pub(super) fn request(&mut self, id: u32, change: ClusterRequest) {
+        let request = RequestId(u64::MAX);
+        self.input(id, |server| {
+            server.accept(Now::default(), Input::Request(request, Deadline::NEVER, Operation::Change(change)));
+            server.accept(Now::default(), Input::Cancel(&|open| open == request));
+        });
     }
 
     /// Causes one random input or fault. The ranges and chances are in thousandths.
     pub(super) fn random_step(&mut self) {
         let id = self.rng.random_range(1..=self.all);
         match self.rng.random_range(0..1_000) {
-            0..300 => self.input(id, TestReplica::tick),
+            0..300 => self.accept(id, Input::Tick),
             300..700 => {
                 if self.network.is_empty() {
                     return;
@@ -282,8 +292,8 @@ impl TestGroup {
                 self.oracle.snapshot_requested(NodeId(id));
                 self.input(id, TestReplica::create_snapshot);
             }
-            993..995 => self.input(id, TestReplica::campaign),
-            995..997 => self.input(id, TestReplica::resign_leadership),
+            993..995 => self.accept(id, Input::Campaign),
+            995..997 => self.request(id, ClusterRequest::TransferLeadership { target: None }),
             _ => self.change_at_random(),
         }
     }
@@ -301,7 +311,7 @@ impl TestGroup {
     pub(super) fn settle(&mut self) {
         for round in 0..400 {
             for id in 1..=self.all {
-                self.input(id, TestReplica::tick);
+                self.accept(id, Input::Tick);
                 self.sync(id);
                 // The last rounds have no commands, so that the servers end idle.
                 if round % 40 == 0 && round < 300 {

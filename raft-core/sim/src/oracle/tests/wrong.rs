@@ -8,12 +8,12 @@ use bytes::Bytes;
 use raft_core::internals::{StateDigest, StateReport, StateSource};
 use raft_core::machine::Position;
 use raft_core::message::{AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, RequestVoteResponse};
-use raft_core::replica::{Outcome, Reply, RequestId};
+use raft_core::replica::{ClusterRequest, Input, Outcome, Reply, RequestId};
 use raft_core::status::ReadKind;
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Configuration, Digest, Entry, Event, LogIndex, Message, NodeId, Payload, Storage, Term};
 
-use super::group::{TestGroup, TestReplica};
+use super::group::TestGroup;
 use crate::oracle::past::ClusterPast;
 use crate::oracle::shadow::EntryMark;
 
@@ -108,7 +108,7 @@ fn i3_a_durable_term_vote_or_entry_is_lost() {
     let old = group.servers.get_mut(&follower).unwrap().storage_mut().inner().durable_copy();
     // This time, the copy also lacks a term.
     let before = term(&group, follower);
-    group.input(leader, TestReplica::resign_leadership);
+    group.request(leader, ClusterRequest::TransferLeadership { target: None });
     group.settle();
     assert!(term(&group, follower) > before, "there is no new leader");
     group.crash(follower, 0);
@@ -161,7 +161,7 @@ fn i7_a_leader_lacks_a_committed_entry() {
     group.oracle.past.record_commit(NodeId(leader), mark.term, beyond, mark).unwrap();
     group.crash(leader, 0);
     let rule = broken_rule(|| {
-        (0..20).for_each(|_| group.input(follower, TestReplica::tick));
+        (0..20).for_each(|_| group.accept(follower, Input::Tick));
         group.settle();
     });
     assert_eq!(rule, "leader completeness");
@@ -201,7 +201,7 @@ fn i8_a_commit_without_a_quorum() {
     let forged =
         Message { lineage, settings, from_incarnation, ..Message::new(NodeId(follower), NodeId(leader), term, body) };
     group.sync(leader);
-    let rule = broken_rule(|| group.input(leader, |server| server.receive(forged)));
+    let rule = broken_rule(|| group.accept(leader, Input::Message(forged)));
     assert_eq!(rule, "commit evidence");
 
     let (mut group, leader, follower) = settled();
@@ -293,7 +293,7 @@ fn i12_a_server_with_a_different_state_stops() {
         let altered = if leads { leader } else { follower };
         group.oracle.alter_state(NodeId(altered));
         (0..3).for_each(|_| group.settle());
-        let halted: Vec<u32> = (1..=3).filter(|id| group.servers[id].is_halted()).collect();
+        let halted: Vec<u32> = (1..=3).filter(|id| group.servers[id].node().is_halted()).collect();
         assert_eq!(halted, [altered]);
         group.crash(altered, 0);
         group.start(altered);
@@ -372,7 +372,7 @@ fn i18_a_message_of_another_lineage_changes_a_server() {
     group.oracle.excluded(NodeId(follower));
     group.oracle.recovered(NodeId(leader), group.servers[&leader].node().storage()).unwrap();
     group.oracle.delivered(NodeId(leader), NodeId(follower), false);
-    assert_eq!(broken_rule(|| group.input(follower, TestReplica::campaign)), "lineages are not mixed");
+    assert_eq!(broken_rule(|| group.accept(follower, Input::Campaign)), "lineages are not mixed");
 }
 
 #[test]
@@ -423,5 +423,5 @@ fn r3_a_deposed_leader_serves_a_read() {
         settings: heartbeat.settings,
         ..Message::new(NodeId(follower), NodeId(leader), old_term, body)
     };
-    assert_eq!(broken_rule(|| group.input(leader, |server| server.receive(forged))), "no stale reads");
+    assert_eq!(broken_rule(|| group.accept(leader, Input::Message(forged))), "no stale reads");
 }

@@ -58,14 +58,14 @@ impl SeededBug {
         Self { test: Some(NoticingTest { package: "raft-kv/sim", name }), ..self }
     }
 
-    /// The simulator does not run the runtime, which has a random test instead.
+    /// The simulator doesn't run the runtime's inbox, which has a random test instead.
     fn noticed_on_virtual_time(self) -> Self {
         let name = "random_faults::each_call_ends_with_a_true_and_linearizable_result";
         Self { test: Some(NoticingTest { package: "raft-core/runtime", name }), ..self }
     }
 }
 
-/// All bugs, in the order of the faults. Those of the runtime and those in `founding.rs` come last.
+/// All bugs, in the order of the faults. Those of the event loop and those in `founding.rs` come last.
 pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
     let mut bugs = vec![
         SeededBug::new("Canary", "canary")
@@ -895,28 +895,37 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .in_file("raft-core/src/replica/actions.rs")
             .replace("self.end_dry_runs(|_| true);", ""),
         SeededBug::new("ReadJoinsEarlierConfirmation", "R2")
-            .effect("The runtime adds a new read to a confirmation that has already begun: a stale read.")
-            .in_file("raft-core/runtime/src/group/run/callers.rs")
+            .effect("A new read joins a confirmation that has already begun: a stale read.")
+            .in_file("raft-core/src/replica/callers.rs")
             .replace(
-                "Some(self.insert(Caller::Reads(reads)))",
-                "for (_, it) in &mut self.requests { if let Caller::Reads(it) = it { it.extend(reads); return None; } }
-                Some(self.insert(Caller::Reads(reads)))",
-            )
-            .noticed_on_virtual_time(),
+                "let slot = self.callers.insert(Slot::Reads(reads));",
+                "for (_, it) in &mut self.callers.slots { if let Slot::Reads(it) = it { return it.extend(reads); } }
+                let slot = self.callers.insert(Slot::Reads(reads));",
+            ),
         SeededBug::new("AppliedWriteReportedAsNotApplied", "C9")
             .effect("A write that times out while it is being applied is reported as not applied.")
-            .in_file("raft-core/runtime/src/group/run/callers.rs")
-            .replace("write.finish(Err(Error::OutcomeUnknown));", "limits.expire(write);")
-            .noticed_on_virtual_time(),
+            .in_file("raft-core/src/replica/callers.rs")
+            .replace("answers.push_back(caller.reply(Outcome::Unknown));\n                    *slot", "answers.push_back(cancelled(*caller));\n*slot"),
+        SeededBug::new("RefusedReadForgotten", "A8")
+            .effect("A read whose confirmation fails is never repeated.")
+            .in_file("raft-core/src/replica/callers.rs")
+            .replace("self.callers.unconfirmed.append(&mut self.callers.refused);", ""),
+        SeededBug::new("LeaseTicksOnlyAtTicks", "R4")
+            .effect("A leader that resumes after a pause handles other inputs before it counts the missed ticks.")
+            .in_file("raft-core/src/replica/inputs.rs")
+            .replace("self.set_uptime(now.uptime);", "if matches!(input, Input::Tick) { self.set_uptime(now.uptime); }"),
+        SeededBug::new("ReadableBeforeReplay", "K2")
+            .effect("After a start, callers may read a state that lacks acknowledged writes.")
+            .in_file("raft-core/src/replica/outputs.rs")
+            .replace("self.node.last_applied() < self.readable_at", "false"),
+        SeededBug::new("StopKeepsRequests", "I30")
+            .effect("A server stops without answering its requests.")
+            .in_file("raft-core/src/replica/stop.rs")
+            .replace("self.end_all_requests();", ""),
         SeededBug::new("DeferredWriteOvertaken", "C9")
             .effect("A small write passes an earlier one that waits for room: writes apply out of order.")
             .in_file("raft-core/runtime/src/group/run/inputs.rs")
             .replace("!self.inputs.has_deferred && self.has_room_for(write)", "self.has_room_for(write)")
-            .noticed_on_virtual_time(),
-        SeededBug::new("RefusedReadForgotten", "A8")
-            .effect("A read whose confirmation fails is never repeated, and gets no answer.")
-            .in_file("raft-core/runtime/src/group/run/callers.rs")
-            .replace("self.unconfirmed.append(&mut self.refused);", "")
             .noticed_on_virtual_time(),
     ];
     bugs.extend([founding::first_start(), founding::vacancies(), founding::old_copies()].into_iter().flatten());

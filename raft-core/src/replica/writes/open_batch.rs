@@ -1,5 +1,4 @@
-//! Decides when a server closes a batch of commands (group commit). `group/run.rs` asks once per iteration of the event
-//! loop.
+//! Decides when a server closes a batch of commands (group commit). Each poll asks once.
 //!
 //! Each batch costs every server a disk sync, so larger batches are cheaper. When a batch could be sent, the event loop
 //! first sends its replies and reads the sockets again. It repeats this while more commands arrive, so a single client
@@ -9,7 +8,7 @@
 //! others would wait for two. So while a batch is clearly smaller than the previous one, the event loop pauses between
 //! these iterations.
 
-use std::time::{Duration, Instant};
+use core::time::Duration;
 
 /// Follows the growth of the next batch. All sizes are in bytes.
 #[derive(Debug, Default)]
@@ -17,7 +16,7 @@ pub(crate) struct OpenBatch {
     /// Size of the batch in the previous iteration.
     size: usize,
     /// When the batch was first kept open. `None` if no batch is open.
-    since: Option<Instant>,
+    since: Option<Duration>,
     /// Size of the last batch that was closed.
     closed_size: usize,
 }
@@ -25,10 +24,10 @@ pub(crate) struct OpenBatch {
 impl OpenBatch {
     /// Records the current size of the batch, and returns whether it stays open for another iteration. It does so while
     /// it grows, for at most `OPEN_MAX`.
-    pub(crate) fn stays_open(&mut self, size: usize, now: Instant) -> bool {
+    pub(crate) fn stays_open(&mut self, size: usize, now: Duration) -> bool {
         let since = self.since.unwrap_or(now);
         let has_grown = size > self.size;
-        let stays_open = has_grown && now.saturating_duration_since(since) < OPEN_MAX;
+        let stays_open = has_grown && now.saturating_sub(since) < OPEN_MAX;
         if stays_open {
             self.size = size;
             self.since = Some(since);
@@ -40,13 +39,15 @@ impl OpenBatch {
         stays_open
     }
 
+    pub(crate) const fn is_open(&self) -> bool {
+        self.since.is_some()
+    }
+
     /// Whether the event loop should [`PAUSE`] before the next iteration. A single client's batches have similar sizes,
     /// so it causes none.
     pub(crate) const fn needs_pause(&self) -> bool {
-        let is_open = self.since.is_some();
         // The margin of an eighth keeps small variations in the size of the commands from causing a pause.
-        let is_clearly_smaller = self.size < self.closed_size - self.closed_size / 8;
-        is_open && is_clearly_smaller
+        self.is_open() && self.size < self.closed_size - self.closed_size / 8
     }
 }
 
@@ -56,9 +57,7 @@ const OPEN_MAX: Duration = Duration::from_millis(3);
 
 /// The sleep that lets the callers that have just had their replies join the open batch. `benches/handle.rs` shows the
 /// effect with 64 callers.
-///
-/// It is too short for the timers of Tokio, so the thread itself sleeps. Linux adds up to 50 µs.
-pub(crate) const PAUSE: Duration = Duration::from_micros(5);
+pub const PAUSE: Duration = Duration::from_micros(5);
 
 #[cfg(test)]
 mod tests {
@@ -70,7 +69,7 @@ mod tests {
     #[test]
     fn a_batch_closes_when_it_stops_growing() {
         let mut batch = OpenBatch::default();
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let stays_open = [0, 10, 20, 20, 5, 5].map(|size| batch.stays_open(size, now));
         assert_eq!(stays_open, [false, true, true, false, true, false]);
     }
@@ -78,7 +77,7 @@ mod tests {
     #[test]
     fn only_a_batch_that_is_clearly_smaller_than_the_previous_one_causes_a_pause() {
         let mut batch = OpenBatch::default();
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let pauses = [90, 90, 0, 10, 85, 85, 80, 80].map(|size| {
             batch.stays_open(size, now);
             batch.needs_pause()
@@ -91,7 +90,7 @@ mod tests {
         #[test]
         fn a_batch_closes_in_time_whatever_arrives(iterations in vec((0..1000_usize, 0..2000_u64), 0..50)) {
             let mut batch = OpenBatch::default();
-            let mut now = Instant::now();
+            let mut now = Duration::ZERO;
             let mut opened = None;
             for (size, micros) in iterations {
                 now += Duration::from_micros(micros);

@@ -4,25 +4,27 @@
 //! load its memory into the CPU cache. With rests, that happens once per heartbeat instead of once per tick.
 //!
 //! A rest delays the timers of the group, so it ends when the next heartbeat is due, and none begins while a heartbeat
-//! is late. The host reports each message and tick to an [`Activity`], and its scheduler asks for the end of the rest.
+//! is late.
 
 use alloc::collections::BTreeMap;
+use core::time::Duration;
 
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
+use crate::types::action::RoleName;
 use crate::types::config::Config;
 use crate::types::message::{Body, Message};
 use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId};
 
-/// The recent activity of one replica, for [`Scheduler::end_of_rest`](super::Scheduler::end_of_rest).
+/// The recent activity of one replica.
 ///
 /// A group is *idle* once it has been ready for two election timeouts, in which it has only exchanged heartbeats, and
 /// always with the same peers. Only the timers in its status change then.
 #[derive(Debug)]
-pub struct Activity {
+pub(super) struct Activity {
     election_ticks: u64,
     heartbeat_ticks: u64,
     /// The last entry in the log and the last applied one, at the last tick.
@@ -34,10 +36,36 @@ pub struct Activity {
     silences: BTreeMap<NodeId, u64>,
 }
 
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// For how many ticks only the timers in the status have changed. `None` unless that makes the group idle.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn idle_ticks(&self) -> Option<u64> {
+        self.activity.idle_ticks()
+    }
+
+    /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
+    pub(crate) fn end_of_rest(&self, now: u64) -> Option<u64> {
+        // Each tick checks the deadlines of the callers and of a stop.
+        let is_awaited = !self.callers.is_empty() || self.stop.step.is_some();
+        if is_awaited || !self.is_idle() || self.needs_each_tick() || self.node.config().tick > RESTING_TICK_MAX {
+            return None;
+        }
+        self.activity.end_of_rest(now, self.node.role() == RoleName::Leader)
+    }
+
+    pub(super) fn tick_activity(&mut self) {
+        self.activity.count_tick(self.readiness(), (self.node.storage().last_index(), self.node.last_applied()));
+        // A snapshot advances without any message.
+        if self.snapshot_progress().is_some() {
+            self.activity.record();
+        }
+    }
+}
+
 impl Activity {
     /// Begins to track a replica with this configuration that has just started.
-    #[must_use]
-    pub fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         Self {
             election_ticks: config.election_timeout_ticks.into(),
             heartbeat_ticks: config.heartbeat_ticks.into(),
@@ -48,12 +76,12 @@ impl Activity {
     }
 
     /// Records an activity that neither a message nor the log shows, such as a request or a notice.
-    pub const fn record(&mut self) {
+    pub(super) const fn record(&mut self) {
         self.quiet_ticks = 0;
     }
 
     /// Records a message to the replica.
-    pub fn receive(&mut self, message: &Message) {
+    pub(super) fn receive(&mut self, message: &Message) {
         match message.body {
             Body::Heartbeat(_) | Body::HeartbeatResponse(..) => {
                 // A peer that appears or returns changes the status, and may have to catch up.
@@ -69,20 +97,13 @@ impl Activity {
         }
     }
 
-    /// Counts a tick. Call it after each [`Replica::tick`].
-    pub fn tick<S: Storage, T: Transport, M: StateMachine>(&mut self, replica: &Replica<S, T, M>) {
-        let node = replica.node();
-        self.count_tick(replica.readiness(), (node.storage().last_index(), node.last_applied()));
-    }
-
     /// Returns for how many ticks the group has had no activity; `None` unless that makes it idle.
-    #[must_use]
-    pub const fn idle_ticks(&self) -> Option<u64> {
+    const fn idle_ticks(&self) -> Option<u64> {
         if self.quiet_ticks > self.election_ticks.saturating_mul(2) { Some(self.quiet_ticks) } else { None }
     }
 
     /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
-    pub(super) fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
+    fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
         // A late heartbeat may be the beginning of a failure, whose timers must not be late.
         let is_peer_late = self.silences.values().any(|ticks| *ticks > self.heartbeat_ticks);
         if self.idle_ticks().is_none() || is_peer_late {
@@ -112,6 +133,10 @@ impl Activity {
         self.indexes = indexes;
     }
 }
+
+/// The longest tick with which a group may rest. A rest of six ticks then stays below the 5 s that `readiness.rs` takes
+/// for a pause. With longer ticks, an idle group costs little even without rests.
+const RESTING_TICK_MAX: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {

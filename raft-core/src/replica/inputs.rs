@@ -1,0 +1,140 @@
+//! The inputs of a replica, and the clocks that come with each of them.
+//!
+//! Normally, a server skips the ticks that it has missed while its process was paused. It then reads the waiting
+//! heartbeats first, and starts no needless election (fault P1).
+//!
+//! With [leader leases](crate::config::LeaderLease), a pause must count, or the leader would answer reads after its
+//! lease has ended (fault R4). So the replica derives its ticks from the uptime, before it handles any input.
+
+use core::time::Duration;
+
+use super::request::{Deadline, Operation, RequestId};
+use super::stop::StopKind;
+use super::{Replica, Task};
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::NodeId;
+use crate::types::event::Event;
+use crate::types::message::Message;
+
+/// The clocks of a server. Read them after the inputs have arrived, or timers and leases may be judged too early.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Now {
+    /// The source of the [log time](crate::machine::LogTime). It may begin anywhere, but must not go back or jump.
+    pub monotonic: Duration,
+    /// Like `monotonic`, for [deadlines](Deadline) and leader leases. With leases, it must keep running while the
+    /// machine is suspended.
+    pub uptime: Duration,
+    /// The wall clock, since 1970. The [dates in the log](crate::machine::LogTime::unix) follow the voters' median.
+    pub unix: Duration,
+}
+
+/// An argument of [`Replica::accept`].
+#[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "an input is never stored, and a box would cost an allocation")]
+pub enum Input<'a, M> {
+    /// [`Config::tick`](crate::Config::tick) has passed. With leader leases, the ticks follow [`Now::uptime`] instead.
+    Tick,
+    /// The next tick is late: see [`Event::TicksSkipped`].
+    TicksSkipped(u32),
+    /// A message from another server. It is dropped if it needs more free space than the disk has.
+    Message(Message),
+    /// A part of a message from this peer has arrived: see [`Event::Receiving`].
+    Receiving(NodeId),
+    /// The transport has lost messages to this peer.
+    Unreachable(NodeId),
+    /// A member may have data but cannot respond: see [`Event::PeerCannotGreet`].
+    PeerCannotGreet,
+    /// A request, which gets exactly one [reply](super::Output::Reply) with this id.
+    Request(RequestId, Deadline, Operation<'a>),
+    /// Ends the selected requests as if their [deadline](Deadline) had passed. It scans all requests.
+    Cancel(&'a dyn Fn(RequestId) -> bool),
+    /// A task that has run.
+    Finished(Task<M>),
+    /// The state machine has applied commands since the last tick. In a slow task, that counts as progress.
+    Applying,
+    /// The current demands of the clients.
+    Clients(Clients),
+    /// With `Some`, this server asks for the leadership once it has been a ready voter for that number of ticks, unless
+    /// its disk is low. The wait doubles after a failure or a short leadership. Prefer one server only.
+    Prefer(Option<u32>),
+    /// Starts an election now, unless this server is the leader.
+    Campaign,
+    /// Begins to stop. Keep the loop running until [`StopStep::Done`](super::StopStep::Done).
+    Stop(StopKind),
+}
+
+/// The clients that a replica can't see in its requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Clients {
+    /// Whether some wait for changes of this server's state, so that each commit must be [announced](Event::SetWatched)
+    /// and applied at once. That's assumed until the first report.
+    pub are_watching: bool,
+    /// Whether some writes wait until the replica [has room](Replica::has_room).
+    pub have_queued_writes: bool,
+    /// Whether some connections have yet to complete their calls during a stop.
+    pub are_connected: bool,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Handles an input. Call [`poll`](Self::poll) after all inputs that have arrived.
+    #[inline]
+    pub fn accept(&mut self, now: Now, input: Input<'_, M>) {
+        self.set_uptime(now.uptime);
+        match input {
+            Input::Tick if self.node.config().lease.is_some() => {}
+            Input::Tick => self.tick(),
+            Input::TicksSkipped(count) => self.handle(Event::TicksSkipped(count)),
+            Input::Message(message) => self.receive(message),
+            // Data that will be dropped must not count as progress, or the leader would keep its log for this server.
+            Input::Receiving(_) if self.is_dropping_data => {}
+            Input::Receiving(peer) => self.handle(Event::Receiving(peer)),
+            Input::Unreachable(peer) => self.unreachable(peer),
+            Input::PeerCannotGreet => self.handle(Event::PeerCannotGreet),
+            Input::Request(id, deadline, operation) => self.begin_request(id, deadline, operation),
+            Input::Cancel(is_cancelled) => self.expire_requests(is_cancelled),
+            Input::Finished(task) => self.finish(task),
+            Input::Applying if self.has_task_seen_tick() => self.record_progress(),
+            Input::Applying => {}
+            Input::Clients(clients) => self.set_clients(clients),
+            Input::Prefer(after_ticks) => self.prefer_as_leader(after_ticks),
+            Input::Campaign => self.handle(Event::Campaign),
+            Input::Stop(kind) => self.begin_stop(kind),
+        }
+    }
+
+    /// Records the uptime. With leader leases, it also runs the ticks that are due.
+    pub(super) fn set_uptime(&mut self, uptime: Duration) {
+        self.uptime = uptime;
+        if self.node.config().lease.is_none() {
+            return;
+        }
+        let tick = self.node.config().tick;
+        let last = self.last_lease_tick.get_or_insert(uptime);
+        let due = uptime.saturating_sub(*last).as_nanos().checked_div(tick.as_nanos()).unwrap_or(0);
+        let due = u32::try_from(due).unwrap_or(u32::MAX);
+        *last = last.saturating_add(tick.saturating_mul(due));
+        // Every lease has expired after two election timeouts, so a longer pause needs no further work.
+        for _ in 0..self.election_timeouts(2).min(due.into()) {
+            self.tick();
+        }
+    }
+
+    fn unreachable(&mut self, peer: NodeId) {
+        // Forwarded batches may be among the lost messages, so they are sent again without waiting for their timeout.
+        if self.node.leader() == Some(peer) {
+            self.own_writes.window.messages_lost();
+        }
+        self.activity.record();
+        self.forget_older_release(peer);
+        self.handle(Event::Unreachable(peer));
+    }
+
+    fn set_clients(&mut self, clients: Clients) {
+        if clients.are_watching != self.clients.are_watching {
+            self.handle(Event::SetWatched(clients.are_watching));
+        }
+        self.clients = clients;
+    }
+}
