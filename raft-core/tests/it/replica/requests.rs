@@ -170,10 +170,18 @@ fn the_last_hundred_notices_are_kept() {
 #[test]
 fn waiting_queries_are_limited() {
     const READS_MAX: usize = 16_384;
+    let query_one_by_one = |servers: &mut Servers| {
+        let query = |_| {
+            let request = servers.query(1);
+            servers[1].poll();
+            request
+        };
+        Vec::from_iter((0..=READS_MAX).map(query))
+    };
     let mut servers = Servers::plain(3);
     // The leader is isolated, so no query is confirmed.
     servers.cut = Some(1);
-    let many: Vec<RequestId> = (0..=READS_MAX).map(|_| servers.query(1)).collect();
+    let many = query_one_by_one(&mut servers);
     servers.settle();
     let answered: Vec<_> = many.iter().filter_map(|request| servers.outcomes.get(request)).collect();
     assert_eq!(answered, [&Outcome::Refused(Refusal::Overloaded)]);
@@ -185,7 +193,7 @@ fn waiting_queries_are_limited() {
     servers.settle();
     assert_eq!(servers.outcomes[&last], Outcome::Refused(Refusal::NotLeader { leader: None }));
     let mut servers = Servers::plain(1);
-    let many: Vec<RequestId> = (0..=READS_MAX).map(|_| servers.query(1)).collect();
+    let many = query_one_by_one(&mut servers);
     servers.settle();
     assert_eq!(servers.reply(many[READS_MAX]), "0");
 }
