@@ -21,7 +21,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use raft_core::{GroupId, Transport};
 use raft_kv::internals::LogLimit;
 use raft_kv::log::ClusterId;
-use raft_runtime::internals::OneGroup;
 use raft_runtime::{Cause, Error, HostInbox, HostTransport, Inbox, StatusWatch};
 use tokio::task::spawn_local;
 use tracing::{info, warn};
@@ -157,14 +156,22 @@ impl Tcp {
     /// # Panics
     /// Panics if you call it anywhere else, because the transport spawns its tasks on the server's own Tokio runtime.
     pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
-        match inbox.options().group {
-            GroupId(0) => self.open_host(inbox.host()).map(OneGroup),
-            group => Err(TcpError::NeedsHost { group }.into()),
-        }
+        self.open_group(&inbox)
     }
 
     /// Like [`open`](Self::open), for all groups of a host. Call it in [`Host::start`](crate::Host::start).
     pub fn open_host(&self, host: HostInbox) -> Result<impl HostTransport + use<>, Cause> {
+        self.open_port(host)
+    }
+
+    pub(crate) fn open_group(&self, inbox: &Inbox) -> Result<TcpTransport, Cause> {
+        match inbox.options().group {
+            GroupId(0) => self.open_port(inbox.host()),
+            group => Err(TcpError::NeedsHost { group }.into()),
+        }
+    }
+
+    fn open_port(&self, host: HostInbox) -> Result<TcpTransport, Cause> {
         let options = host.options();
         let listener = Listener::bind(self.0.options.listen_address(options)?, self.limits())?;
         let address = *self.0.address.get_or_init(|| listener.address);

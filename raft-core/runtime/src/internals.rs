@@ -6,4 +6,3 @@ pub use crate::handle::builder::BoxedBuilder;
 pub use crate::inbox::backup_snapshot::BackupSnapshot;
 pub use crate::inbox::server_view::ServerView;
 pub use crate::inbox::stop_guard::StopGuard;
-pub use crate::transport::OneGroup;

@@ -9,7 +9,7 @@
 //!   (one per group)        (one per host)
 //! ```
 //!
-//! `OneGroup` and `WithoutGroup` convert between the two traits.
+//! A server with one group may bring a plain `Transport` instead, which `WithoutGroup` adapts.
 
 use std::collections::BTreeMap;
 
@@ -53,11 +53,7 @@ pub trait HostTransport {
     }
 }
 
-/// Makes a [`HostTransport`] the [`Transport`] of group 0, for [`Builder::transport`](crate::Builder::transport).
-#[derive(Debug)]
-pub struct OneGroup<T>(pub T);
-
-/// The reverse of [`OneGroup`], for a host with only one group.
+/// Makes a [`Transport`] that of a host with only one group.
 pub(crate) struct WithoutGroup<T>(pub(crate) T);
 
 /// The transport of a replica. It only records the calls, so that the replica can move between threads.
@@ -188,32 +184,6 @@ impl Transport for Outbox {
             self.calls.push(Call::ConfirmAddress(peer, disk));
         }
         self.confirmed.get(&peer) == Some(&disk)
-    }
-}
-
-impl<T: HostTransport> Transport for OneGroup<T> {
-    fn send(&mut self, message: Message) {
-        self.0.send(GroupId(0), message);
-    }
-
-    fn flush(&mut self) {
-        self.0.flush();
-    }
-
-    fn discard_data(&mut self) {
-        self.0.discard_data(GroupId(0));
-    }
-
-    fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
-        self.0.set_peers(GroupId(0), peers);
-    }
-
-    fn confirm_address(&mut self, peer: NodeId, disk: Incarnation) -> bool {
-        self.0.confirm_address(GroupId(0), peer, disk)
-    }
-
-    fn address(&self) -> Option<String> {
-        self.0.address()
     }
 }
 

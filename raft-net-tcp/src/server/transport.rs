@@ -24,7 +24,7 @@ use crate::wire::handshake::Lane;
 use crate::wire::protocol::CloseReason;
 
 /// The transport that the event loop owns. Dropping it closes the port and all connections.
-pub(super) struct TcpTransport {
+pub(crate) struct TcpTransport {
     endpoint: Endpoint,
     accepting: JoinHandle<()>,
     /// The dialing tasks by server and address. Groups may have different addresses for one server.
@@ -44,6 +44,33 @@ impl TcpTransport {
         spawn_local(endpoint.clone().maintain_peers());
         let accepting = spawn_local(endpoint.clone().accept(listener));
         Self { accepting, endpoint, dialing: BTreeMap::new() }
+    }
+}
+
+/// For a server that a user builds with [`Tcp::open`](super::Tcp::open).
+impl raft_core::Transport for TcpTransport {
+    fn send(&mut self, message: Message) {
+        HostTransport::send(self, GroupId(0), message);
+    }
+
+    fn flush(&mut self) {
+        HostTransport::flush(self);
+    }
+
+    fn discard_data(&mut self) {
+        HostTransport::discard_data(self, GroupId(0));
+    }
+
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, PeerAddress>) {
+        HostTransport::set_peers(self, GroupId(0), peers);
+    }
+
+    fn confirm_address(&mut self, peer: NodeId, disk: Incarnation) -> bool {
+        HostTransport::confirm_address(self, GroupId(0), peer, disk)
+    }
+
+    fn address(&self) -> Option<String> {
+        HostTransport::address(self)
     }
 }
 
