@@ -6,3 +6,4 @@ pub use crate::handle::builder::BoxedBuilder;
 pub use crate::inbox::backup_snapshot::BackupSnapshot;
 pub use crate::inbox::server_view::ServerView;
 pub use crate::inbox::stop_guard::StopGuard;
+pub use crate::options::add_resource;

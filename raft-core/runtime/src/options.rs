@@ -72,9 +72,9 @@ pub struct RaftOptions {
     /// must stay possible. Default: the newest one that all members support.
     pub initial_version: Option<u32>,
     /// Names for the things that this server cannot share, such as its directory and its port. A dropped server stops
-    /// in the background, and a new one in the same process waits for that if they have a name in common.
-    /// `raft_net_tcp::start` sets this. Default: `None`, so it waits for all dropped servers with its id.
-    pub resources: Option<BTreeSet<String>>,
+    /// in the background, and a new one in the same process waits for that if they have a name in common. With `None`,
+    /// it waits for all dropped servers with its id.
+    pub(crate) resources: Option<BTreeSet<String>>,
     /// The initial members of a group of a host, which replace the ids in `members`. They are empty unless the host
     /// creates the group. `None` without a host.
     pub(crate) group_members: Option<Configuration>,
@@ -82,6 +82,11 @@ pub struct RaftOptions {
     pub(crate) joins_after_loss: bool,
     /// Threads, unless a test [uses virtual time](Self::use_virtual_time).
     pub(crate) executor: Executor,
+}
+
+/// Names something that the server with these options cannot share with another one in the same process.
+pub fn add_resource(options: &mut RaftOptions, name: String) {
+    options.resources.get_or_insert_default().insert(name);
 }
 
 impl RaftOptions {

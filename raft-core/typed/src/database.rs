@@ -420,6 +420,10 @@ impl<D: Database> StateMachine for OnDisk<D> {
         SessionTable::check_command(command, |operation| Ok(receive::needs_of(operation, D::version_of, D::may_grow)?))
     }
 
+    fn claim_command(command: &mut [u8], client: u64, fingerprint: u32) -> bool {
+        crate::session::command::claim_session(command, client, fingerprint)
+    }
+
     fn usage(&self) -> MachineUsage {
         let mut usage = MachineUsage::default();
         usage.size = self.connection.read(D::size).flatten();

@@ -2,9 +2,7 @@
 //! They are not a part of the API: any release may change them.
 
 pub use crate::codec::byte_field::ByteField;
-pub use crate::session::command::{
-    OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, claim_session, client_id, session_id,
-};
+pub use crate::session::command::{OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, client_id, session_id};
 pub use crate::session::writer::{AppliedWrite, SessionError, SessionWriter};
 pub use crate::value::hash::reply_hash;
 

@@ -106,7 +106,7 @@ impl<'a> Caller<'a> {
     /// Puts this caller before the operations in the encoded [`KvCommand`] of a remote client.
     ///
     /// A token also changes the upper half of the command's client, as a
-    /// [certificate](raft_typed::internals::claim_session) does. So another user cannot get the stored replies of the
+    /// [certificate](raft_core::StateMachine::claim_command) does. So another user cannot get the stored replies of the
     /// session.
     #[must_use]
     pub fn stamp_command(&self, command: Vec<u8>) -> Vec<u8> {

@@ -8,7 +8,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use raft_runtime::RaftOptions;
-use raft_typed::internals::claim_session;
 
 use crate::address::port_of;
 use crate::error::TcpError;
@@ -32,10 +31,6 @@ pub struct TcpOptions {
     /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read
     /// and erase all data.
     pub insecure: bool,
-    /// With [`tls`](Self::tls), decides whether a client may submit a command, and may add the fingerprint of its
-    /// certificate to it. By default, a client may use only its own sessions. Replace this function if the state
-    /// machine has no sessions.
-    pub claim_command: fn(command: &mut [u8], client: u64, fingerprint: u32) -> bool,
     /// Artificial latency of each message to another server. Responses to clients have none.
     pub delay: Duration,
     /// Budgets and deadlines of connections.
@@ -184,7 +179,6 @@ impl Default for TcpOptions {
             tls: None,
             port_security: PortSecurity::default(),
             insecure: false,
-            claim_command: claim_session,
             delay: Duration::ZERO,
             connections: ConnectionLimits::default(),
         }

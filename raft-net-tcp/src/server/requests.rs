@@ -184,7 +184,7 @@ impl GroupEndpoint {
         // session of another one. Without TLS, there is no identity to check.
         let mut command = command.to_vec();
         if let Some(fingerprint) = from.client.fingerprint {
-            let is_own_command = (self.tcp.options.claim_command)(&mut command, from.client.id, fingerprint);
+            let is_own_command = self.inbox.claim_command(&mut command, from.client.id, fingerprint);
             if !is_own_command {
                 return Err(CloseReason::NotAllowed);
             }

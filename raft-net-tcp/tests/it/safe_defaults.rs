@@ -91,7 +91,7 @@ async fn n11_every_port_needs_tls_or_the_permission_to_be_insecure() {
 
 #[test]
 fn n11_commands_have_an_owner_by_default() {
-    let claim = TcpOptions::default().claim_command;
+    let claim = <raft_typed::session::Sessions<raft_kv::KvMachine> as raft_core::StateMachine>::claim_command;
     let is_permitted = |client| claim(&mut KvCommand::OpenSession { client: 7, nonce: 0 }.encode(), client, 1);
     assert_eq!([7, 8].map(is_permitted), [true, false]);
 }

@@ -117,7 +117,7 @@ pub fn session_id(opened: u64, nonce: u64) -> u64 {
 /// The `fingerprint` of the certificate replaces the upper 32 bits of the command's client. A session accepts only the
 /// client that has opened it, so another certificate with the same id cannot use up its numbers (fault C6).
 #[must_use]
-pub fn claim_session(command: &mut [u8], client: u64, fingerprint: u32) -> bool {
+pub(crate) fn claim_session(command: &mut [u8], client: u64, fingerprint: u32) -> bool {
     let named = match codec::decode_next::<SessionCommand<()>>(&mut &*command) {
         Ok(SessionCommand::OpenSession { client, .. }) => client,
         Ok(SessionCommand::Write { request, .. }) => request.client,
@@ -133,7 +133,7 @@ pub fn claim_session(command: &mut [u8], client: u64, fingerprint: u32) -> bool 
     true
 }
 
-/// Returns the client of a command in the log, without the [fingerprint](claim_session) of its certificate.
+/// Returns the client of a command in the log, without the fingerprint of its certificate.
 #[must_use]
 pub const fn client_id(client: u64) -> u64 {
     client & 0xffff_ffff

@@ -111,6 +111,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         SessionTable::check_command(command, M::check_command)
     }
 
+    fn claim_command(command: &mut [u8], client: u64, fingerprint: u32) -> bool {
+        super::command::claim_session(command, client, fingerprint)
+    }
+
     /// The size does not include the sessions, because they have limits of their own, and a client cannot delete them.
     fn usage(&self) -> MachineUsage {
         self.machine.usage()
