@@ -4,10 +4,11 @@
 //! in this crate because the disk is the lowest layer that needs it.
 
 use std::fmt::Arguments;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tracing::{Span, info, warn};
 
 /// Allows five lines in ten seconds, and then logs the number of the others. Clones share the limit, on any thread.
@@ -53,7 +54,7 @@ impl LogLimit {
     /// Returns the line if it may be logged. It may contain text from a client, so it is shortened and has no line
     /// breaks.
     fn admit(&self, line: Arguments<'_>, now: Instant) -> Option<String> {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         if now >= counts.period_end {
             counts.period_end = now + PERIOD;
             counts.logged = 0;
@@ -79,17 +80,13 @@ impl LogLimit {
         let span = Span::current();
         let report = move || {
             thread::sleep(delay);
-            let mut counts = limit.lock();
+            let mut counts = limit.counts.lock();
             let omitted = std::mem::take(&mut counts.omitted);
             counts.has_reporter = false;
             drop(counts);
             span.in_scope(|| warn!("omitted {omitted} more lines about {}", limit.topic));
         };
         thread::Builder::new().name("log-limit".into()).spawn(report).map(drop)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

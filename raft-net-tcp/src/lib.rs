@@ -88,7 +88,6 @@ mod link;
 mod monitor;
 mod options;
 mod server;
-mod sync;
 mod system;
 mod time;
 mod tls;

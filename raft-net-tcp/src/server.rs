@@ -16,8 +16,9 @@
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use raft_core::{GroupId, Transport};
 use raft_kv::internals::LogLimit;
 use raft_kv::log::ClusterId;
@@ -30,7 +31,6 @@ use crate::buffer_budget::BufferBudget;
 use crate::error::TcpError;
 use crate::identity::CertificateOwner;
 use crate::link::Link;
-use crate::sync::lock;
 use crate::system;
 use crate::tls;
 use crate::wire::handshake::HandshakePolicy;
@@ -285,12 +285,12 @@ impl Tcp {
     /// cut already.
     pub fn cut(&self, link: Link) -> bool {
         self.0.has_cut_a_link.store(true, Relaxed);
-        lock(&self.0.peers).cut(link)
+        self.0.peers.lock().cut(link)
     }
 
     /// Restores a link. Returns `false` if it was not cut.
     pub fn restore(&self, link: Link) -> bool {
-        lock(&self.0.peers).cut_links.remove(&link)
+        self.0.peers.lock().cut_links.remove(&link)
     }
 
     /// Returns the status that remote clients get from the server with this inbox.

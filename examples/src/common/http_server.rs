@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -14,6 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use raft_net_tcp::internals::AnonymousConnections;
 use raft_net_tcp::{Tcp, TcpOptions};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -64,7 +65,7 @@ async fn accept(listener: TcpListener, router: Router, response_time_max: Durati
                 () = &mut connection => {}
                 () = has_request.notified() => {
                     let task = tokio::spawn(connection).abort_handle();
-                    active.lock().unwrap_or_else(PoisonError::into_inner).insert(from.ip(), task);
+                    active.lock().insert(from.ip(), task);
                 }
             }
         });

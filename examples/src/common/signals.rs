@@ -3,9 +3,10 @@
 //! Tokio never removes a signal handler. So a thread receives these signals from the first use on, and passes each to the
 //! newest [`Signals`]. If there is none, the signal ends the process, except for Ctrl-C in a program with a prompt.
 
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::system::{self, Signal};
@@ -72,7 +73,7 @@ pub(crate) fn exit(signal: Signal) -> ! {
 /// The senders of all existing [`Signals`], oldest first.
 fn senders() -> MutexGuard<'static, Vec<UnboundedSender<Signal>>> {
     static SENDERS: Mutex<Vec<UnboundedSender<Signal>>> = Mutex::new(Vec::new());
-    let mut senders = SENDERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut senders = SENDERS.lock();
     senders.retain(|sender| !sender.is_closed());
     senders
 }

@@ -10,7 +10,7 @@
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -20,6 +20,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
+use parking_lot::{Mutex, MutexGuard};
 use raft_core::NodeId;
 use raft_kv::literal::Literal;
 use raft_net_kv::KvClient;
@@ -83,12 +84,8 @@ impl SharedProcesses {
 
     /// Locks the servers. Release them before the next `await`.
     pub fn lock(&self) -> MutexGuard<'_, ServerProcesses> {
-        lock(&self.0)
+        self.0.lock()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Serves the page on this port, from a thread of its own.
@@ -242,14 +239,14 @@ impl WebPage {
         &self,
         requests: impl AsyncFnOnce(&mut KvClient) -> Result<Value, ActionError>,
     ) -> Result<Value, ActionError> {
-        let idle = lock(&self.idle_clients).pop();
+        let idle = self.idle_clients.lock().pop();
         let new = || self.shared.client(CLIENT_MAX, ClientOptions::default()).map(KvClient::new);
         let mut client = idle.map_or_else(new, Ok)?;
         let deadline = request_deadline(self.processes.lock().delay_ms.into());
         client.cluster().set_timeouts(deadline, super::ATTEMPT_MAX);
         // The client's log lines about the wait would appear at the prompt.
         let answer = requests(&mut client).with_subscriber(NoSubscriber::new()).await;
-        lock(&self.idle_clients).push(client);
+        self.idle_clients.lock().push(client);
         answer
     }
 }

@@ -33,7 +33,6 @@ use crate::inbox::Shared;
 use crate::inbox::host::{HostKind, HostShared, Work};
 use crate::inbox::host_status::HostStatus;
 use crate::inbox::loop_context::{GroupFuture, LoopContext};
-use crate::threads::lock;
 use crate::transport::HostTransport;
 
 pub(crate) mod thread;
@@ -113,7 +112,7 @@ impl EventLoop {
     /// Takes the work that other threads have left: starts the new groups, and sends the responses for groups without a
     /// replica. The woken groups remain in `work.ready`.
     fn take_work(&mut self) {
-        swap(&mut self.work, &mut lock(&self.host.work));
+        swap(&mut self.work, &mut self.host.work.lock());
         for (shared, start) in self.work.opened.drain(..) {
             let id = shared.options.group;
             let span = match self.host.kind {

@@ -1,8 +1,7 @@
-//! Helpers for threads and locks. The submodules have the thread pools, and the warning about a busy event loop.
+//! Helpers for threads. The submodules have the thread pools, and the warning about a busy event loop.
 
 use std::io;
 use std::panic::resume_unwind;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -60,12 +59,6 @@ pub(crate) fn server_span(id: NodeId) -> Span {
 /// Creates a Tokio runtime with timers and sockets, which runs its tasks on one thread.
 pub(crate) fn new_runtime() -> io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
-}
-
-/// Takes a lock, even a poisoned one. Only a storage or a state machine can panic under one of these locks,
-/// and that stops its group.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A thread that ends gives its tasks this time to send their last responses. Each shutdown waits for it, so it is

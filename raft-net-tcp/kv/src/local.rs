@@ -8,8 +8,9 @@
 //! The submodules add logins, watches, the log of unusual requests, the limits of the history, and the servers' URLs.
 
 use std::borrow::Borrow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use raft_kv::KvMachine;
 use raft_kv::internals::Caller;
 use raft_kv::store::{
@@ -255,11 +256,6 @@ pub(crate) fn unexpected_reply() -> LocalError {
 /// Returns the error for a malformed request, which had no effect.
 pub(crate) fn invalid(what: &str) -> LocalError {
     Error::from(Rejection::Invalid { what: what.into() }).into()
-}
-
-/// Locks a mutex, and ignores poisoning: no code panics while it holds one of these locks.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The encoding of an operation or a caller needs about this many bytes besides its key, value or name. The estimate

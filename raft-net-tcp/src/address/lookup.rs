@@ -6,14 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-use crate::sync::lock;
 
 /// The state of the lookups of one name.
 #[derive(Debug, Default)]
@@ -74,7 +73,7 @@ fn begin(
     resolve: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
 ) -> watch::Sender<Lookup> {
     let shared = {
-        let mut lookups = lock(&LOOKUPS);
+        let mut lookups = LOOKUPS.lock();
         // Limits the memory. Running lookups stay, so that no name gets a second thread.
         if lookups.len() >= NAMES_MAX {
             lookups.retain(|_, lookup| lookup.borrow().is_running);

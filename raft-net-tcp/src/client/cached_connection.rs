@@ -17,7 +17,6 @@ use tokio::time::{Sleep, sleep};
 
 use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, too_large_response};
 use crate::client::pool::SharedConnection;
-use crate::sync::lock;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
 /// An open connection of one client, for one request at a time.
@@ -93,7 +92,7 @@ impl CachedConnection {
         let until = limit(now, first_deadline);
         // Called whenever the timer expires. Progress from before this request does not count.
         let postponed = || {
-            let activity = *lock(&info.activity);
+            let activity = *info.activity.lock();
             let transfer_time = activity.last_transfer.saturating_duration_since(now);
             *deadline = first_deadline + transfer_time;
             let last_progress = now.max(activity.last_sign);

@@ -7,10 +7,11 @@
 use std::future::{Future as _, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raft_core::error::Refusal;
 use raft_core::{GroupId, NodeId};
 use raft_typed::codec::{self, CodecError};
@@ -18,7 +19,6 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use crate::sync::lock;
 use crate::tls::{Socket, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 use crate::wire::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};
@@ -261,7 +261,7 @@ impl ClientConnection {
 impl ConnectionInfo {
     /// Notes a sign of progress at the current time.
     fn record(&self, progress: RequestProgress) {
-        let mut activity = lock(&self.activity);
+        let mut activity = self.activity.lock();
         let now = Instant::now();
         activity.last_sign = now;
         if progress == RequestProgress::Receiving {

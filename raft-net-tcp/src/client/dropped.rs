@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raft_core::NodeId;
 
 use super::Client;
 use super::leader_search::LeaderSearch;
-use crate::sync::lock;
 
 /// For each server: the period in which requests have waited for it, without any response in between.
 #[derive(Clone, Debug, Default)]
@@ -58,19 +58,19 @@ impl Drop for RunningRequest<'_> {
 impl Silences {
     /// Records that `server` has responded.
     pub(super) fn end(&self, server: NodeId) {
-        lock(&self.0).remove(&server);
+        self.0.lock().remove(&server);
     }
 }
 
 impl Client {
     /// Records that `server` has not responded to an attempt from the time `sent`.
     pub(super) fn record_silence(&self, server: NodeId, sent: Instant) {
-        let mut silences = lock(&self.silences.0);
+        let mut silences = self.silences.0.lock();
         let silence = silences.entry(server).or_insert(sent..sent);
         silence.end = Instant::now();
         // A server that transfers a large request or response is not silent.
         if let Some(connection) = self.connections.get(&server) {
-            let last_transfer = lock(&connection.info.activity).last_transfer;
+            let last_transfer = connection.info.activity.lock().last_transfer;
             if last_transfer > connection.last_response {
                 silence.start = silence.start.max(last_transfer);
             }
@@ -79,7 +79,7 @@ impl Client {
 
     /// Chooses another target if the current one has been silent for `attempt_max`. A hint may still lead back to it.
     fn leave_silent_target(&mut self) {
-        let silences = lock(&self.silences.0);
+        let silences = self.silences.0.lock();
         let attempt_max = self.options.attempt_max;
         let last_silent = |server: &NodeId| {
             let Range { start, end } = *silences.get(server)?;

@@ -9,15 +9,15 @@
 //! new connection, and the task of the old one ends when no client waits on it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, yield_now};
 
 use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, RequestBuffer, too_large_response};
 use crate::client::routes::Route;
-use crate::sync::lock;
 use crate::wire::handshake::HandshakeError;
 use crate::wire::protocol::{RequestBody, Response, ResponseBody};
 
@@ -69,7 +69,7 @@ impl ConnectionPool {
         route: &Route,
         connecting: impl Future<Output = Result<ClientConnection, HandshakeError>>,
     ) -> Result<SharedConnection, HandshakeError> {
-        let slot = lock(&self.0).entry(route.clone()).or_default().clone();
+        let slot = self.0.lock().entry(route.clone()).or_default().clone();
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
             return Ok(connection.clone());
@@ -107,7 +107,7 @@ impl SharedConnection {
         self.0.update(|state| {
             let is_recent = |time: Instant| time.elapsed() < SILENCE_MAX;
             let is_responsive =
-                state.silent_since.is_none_or(is_recent) || is_recent(lock(&self.0.info.activity).last_sign);
+                state.silent_since.is_none_or(is_recent) || is_recent(self.0.info.activity.lock().last_sign);
             state.is_open &= is_responsive;
             state.is_open
         })
@@ -119,7 +119,7 @@ impl SharedConnection {
         let requests = &*self.0.requests;
         let (sender, response) = oneshot::channel();
         let number = {
-            let mut state = requests.lock();
+            let mut state = requests.state.lock();
             if !state.is_open {
                 return None;
             }
@@ -145,7 +145,7 @@ impl ConnectionTask {
     /// Changes the state. Then aborts the task, which closes the socket, if the connection accepts no new requests and
     /// no client waits on it.
     fn update<R>(&self, update: impl FnOnce(&mut SharedRequestsState) -> R) -> R {
-        let mut state = self.requests.lock();
+        let mut state = self.requests.state.lock();
         let result = update(&mut state);
         let is_unused = !state.is_open && state.waiting.is_empty();
         drop(state);
@@ -163,13 +163,9 @@ impl Drop for ConnectionTask {
 }
 
 impl SharedRequests {
-    fn lock(&self) -> MutexGuard<'_, SharedRequestsState> {
-        lock(&self.state)
-    }
-
     /// Passes a response to the client that waits for it.
     fn complete(&self, Response { number, body }: Response) {
-        if let Some(sender) = self.lock().waiting.remove(&number) {
+        if let Some(sender) = self.state.lock().waiting.remove(&number) {
             // The client may have stopped waiting.
             let _ = sender.send(body);
         }
@@ -177,7 +173,7 @@ impl SharedRequests {
 
     /// Notes that responses have arrived. For the requests that still wait, the silence begins again.
     fn record_response(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let now = Instant::now();
         state.last_response = now;
         state.silent_since = if state.waiting.is_empty() { None } else { Some(now) };
@@ -201,7 +197,7 @@ struct CloseOnDrop(Arc<SharedRequests>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.is_open = false;
         state.waiting.clear();
     }
@@ -216,7 +212,7 @@ async fn run(mut connection: ClientConnection, requests: CloseOnDrop) -> Result<
             () = requests.has_requests.notified() => {
                 // Lets other clients add their requests to the same write.
                 yield_now().await;
-                connection.enqueue_all(&mut requests.lock().unsent);
+                connection.enqueue_all(&mut requests.state.lock().unsent);
             }
             // `receive` also writes the enqueued requests.
             response = connection.receive() => {

@@ -18,11 +18,12 @@
 //! another server soon, and still use a slow one later (fault N13).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raft_core::NodeId;
 use tokio::sync::SetOnce;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -35,7 +36,6 @@ use super::connection::{ClientConnection, Identity};
 use super::leader_search::LeaderSearch;
 use super::pool::ConnectionPool;
 use crate::address::{ATTEMPT_DELAY, first_success};
-use crate::sync::lock;
 use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 
 /// The connections that one request is opening.
@@ -357,11 +357,11 @@ impl HeadStart {
 
 impl ConnectTime {
     fn get(&self) -> Option<Duration> {
-        *lock(&self.0)
+        *self.0.lock()
     }
 
     fn record(&self, time: Duration) {
-        let mut longest = lock(&self.0);
+        let mut longest = self.0.lock();
         *longest = longest.max(Some(time));
     }
 }

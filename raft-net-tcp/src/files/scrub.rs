@@ -8,19 +8,18 @@
 //! truncated files can be noticed without reading, so the event loop also looks for them every few seconds.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::{Condvar, Mutex};
 use raft_core::error::StorageError;
 use raft_kv::BlockLog;
 use raft_kv::internals::{ScrubOutcome, scrub};
 use raft_kv::log::{DiskError, FileDisk};
 use tracing::{error, warn};
-
-use crate::sync::lock;
 
 /// Schedules and runs the passes of all groups of a host. Its thread runs while any group is open.
 #[derive(Debug, Default)]
@@ -66,7 +65,7 @@ impl Scrubber {
     /// at once, because a start has verified only the newest hashes.
     pub(super) fn add(self: &Arc<Self>, path: PathBuf, mib_per_second: u32) -> GroupScrub {
         let directory = Arc::new(ScrubbedDirectory { path, ..ScrubbedDirectory::default() });
-        let mut schedule = lock(&self.schedule);
+        let mut schedule = self.schedule.lock();
         schedule.waiting.push((Instant::now(), Arc::clone(&directory)));
 
         if !schedule.has_thread {
@@ -93,23 +92,23 @@ impl Scrubber {
                 if debt > PAUSE_MIN {
                     // Unlike a plain sleep, this ends as soon as the group is closed.
                     let pause = std::mem::take(&mut debt);
-                    drop(self.changed.wait_timeout_while(lock(&self.schedule), pause, |_| is_open()));
+                    self.changed.wait_while_for(&mut self.schedule.lock(), |_| is_open(), pause);
                 }
                 is_open()
             });
 
             // A file that could not be read must not wait hours for its second attempt.
             let pause = if matches!(outcome, Ok(ScrubOutcome::Intact(_))) { PASS_INTERVAL } else { RETRY_INTERVAL };
-            *lock(&directory.outcome) = Some(outcome);
+            *directory.outcome.lock() = Some(outcome);
             directory.has_outcome.store(true, SeqCst);
-            lock(&self.schedule).waiting.push((Instant::now() + pause, directory));
+            self.schedule.lock().waiting.push((Instant::now() + pause, directory));
         }
     }
 
     /// Waits until a pass is due, and takes its directory from the schedule. Returns `None` if no group is open; the
     /// thread must then end.
     fn next_directory(&self) -> Option<Arc<ScrubbedDirectory>> {
-        let mut schedule = lock(&self.schedule);
+        let mut schedule = self.schedule.lock();
         loop {
             schedule.waiting.retain(|(_, directory)| !directory.is_closed.load(SeqCst));
             schedule.has_thread = !schedule.waiting.is_empty();
@@ -119,7 +118,7 @@ impl Scrubber {
             if pause.is_zero() {
                 return Some(schedule.waiting.swap_remove(position).1);
             }
-            schedule = self.changed.wait_timeout(schedule, pause).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut schedule, pause);
         }
     }
 }
@@ -136,7 +135,7 @@ impl GroupScrub {
         self.listed_at = Instant::now();
         self.directory.has_outcome.store(false, SeqCst);
 
-        let outcome = match (log.check_files(), lock(&self.directory.outcome).take()) {
+        let outcome = match (log.check_files(), self.directory.outcome.lock().take()) {
             // A missing or truncated file is damage, even if the pass has found the remaining ones intact.
             (Err(error @ (DiskError::NoFile { .. } | DiskError::PastEnd { .. })), _) => Err(error),
             // Any other error is no sign of damage, and must not hide the result of a pass.
@@ -157,7 +156,7 @@ impl GroupScrub {
 impl Drop for GroupScrub {
     fn drop(&mut self) {
         // Without the lock, the thread could miss the signal between its check and its wait.
-        let _schedule = lock(&self.scrubber.schedule);
+        let _schedule = self.scrubber.schedule.lock();
         self.directory.is_closed.store(true, SeqCst);
         self.scrubber.changed.notify_one();
     }

@@ -38,7 +38,6 @@ use super::thread_choice::ThreadPlace;
 use super::{GroupEndpoint, TcpState, discard, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::link::Link;
-use crate::sync::lock;
 use crate::tls::Socket;
 use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
@@ -102,7 +101,7 @@ impl TcpState {
 
     /// Returns whether a simulated network failure affects this link (`link.rs`).
     pub(super) fn is_cut(&self, link: Link) -> bool {
-        self.has_cut_a_link.load(Relaxed) && lock(&self.peers).cut_links.contains(&link)
+        self.has_cut_a_link.load(Relaxed) && self.peers.lock().cut_links.contains(&link)
     }
 }
 

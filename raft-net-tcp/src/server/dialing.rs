@@ -31,7 +31,6 @@ use super::peers::{PeerConnection, ProcessId};
 use super::{Endpoint, discard, malformed};
 use crate::address::refresh;
 use crate::link::Link;
-use crate::sync::lock;
 use crate::time::Backoff;
 use crate::tls::Socket;
 use crate::wire::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
@@ -89,17 +88,17 @@ impl Endpoint {
         let mut logged_reason = None;
         loop {
             let probed = self.probe_after_lookup(&target).await;
-            lock(&self.tcp.peers).checks.record_probe(peer, address, probed.as_ref().ok().copied());
+            self.tcp.peers.lock().checks.record_probe(peer, address, probed.as_ref().ok().copied());
             match probed {
                 // If this is a new process, the `dial` tasks now connect to it.
-                Ok(number) => lock(&self.tcp.peers).set_process_at(address, ProcessId { server: peer, number }),
+                Ok(number) => self.tcp.peers.lock().set_process_at(address, ProcessId { server: peer, number }),
                 // The `dial` task tries this address too, and reports the failure.
                 Err(_) if self.needed_role(&target).is_some() => {}
                 Err(error) => self.report_failure(&target, &error, &mut logged_reason),
             }
 
             sleep(PROBE_PAUSE).await;
-            let has_ended = lock(&self.tcp.peers).checks.end_if_idle(peer, address, idle_max);
+            let has_ended = self.tcp.peers.lock().checks.end_if_idle(peer, address, idle_max);
             if has_ended {
                 return;
             }
@@ -149,7 +148,7 @@ impl Endpoint {
 
     /// Returns the role in which to dial now, or `None` if there is nothing to dial.
     fn needed_role(&self, target: &Target) -> Option<Role> {
-        lock(&self.tcp.peers).role_to_dial(target.peer, &target.address.address, target.lane)
+        self.tcp.peers.lock().role_to_dial(target.peer, &target.address.address, target.lane)
     }
 
     /// Opens a connection, and runs the handshake in this role.
@@ -166,7 +165,7 @@ impl Endpoint {
     /// when the address must be dialed again.
     async fn use_connection(&self, target: &Target, role: Role, connection: ServerConnection) {
         let found = ProcessId { server: target.peer, number: connection.process };
-        lock(&self.tcp.peers).set_process_at(&target.address.address, found);
+        self.tcp.peers.lock().set_process_at(&target.address.address, found);
 
         // A probe is complete with its handshake.
         if role != Role::Probe {
@@ -212,7 +211,7 @@ impl Endpoint {
             backlog: Backlog::new(2 * PEER_QUEUE_BYTES_MAX),
             reader: Some(reader.abort_handle()),
         };
-        lock(&self.tcp.peers).connect(peer, lane, sending);
+        self.tcp.peers.lock().connect(peer, lane, sending);
         reader
     }
 
@@ -222,7 +221,7 @@ impl Endpoint {
         let what = loop {
             // Handle frames before the first read: the handshake may have read more than the hello.
             if let Err(reason) = self.receive_frames(peer, lane, &mut frames) {
-                lock(&self.tcp.peers).close_one(peer, lane, &reason);
+                self.tcp.peers.lock().close_one(peer, lane, &reason);
                 // Unread input would reset the connection before the other side has received the reason.
                 return discard(socket).await;
             }
@@ -234,14 +233,14 @@ impl Endpoint {
                 Err(error) => break error.to_string(),
             }
         };
-        lock(&self.tcp.peers).disconnect(peer, lane, &CloseReason::Closed { what });
+        self.tcp.peers.lock().disconnect(peer, lane, &CloseReason::Closed { what });
     }
 
     /// Handles all complete frames in `frames`. An error is the reason to close the connection.
     fn receive_frames(&self, peer: ProcessId, lane: Lane, frames: &mut FrameReader) -> Result<(), CloseReason> {
         // A *cut* link simulates a network failure (`link.rs`): it drops messages, but the connection stays alive.
         let (is_cut, has_checks) = {
-            let mut peers = lock(&self.tcp.peers);
+            let mut peers = self.tcp.peers.lock();
             peers.mark_received(peer, lane, Instant::now());
             (peers.cut_links.contains(&Link::Server(peer.server)), !peers.checks.is_empty())
         };
@@ -255,12 +254,12 @@ impl Endpoint {
                     let disk = message.from_incarnation;
                     // Only open groups count, so that a peer cannot fill the memory with the ids of others.
                     if has_checks && disk.is_known() && self.host.group(group).is_some() {
-                        lock(&self.tcp.peers).checks.record_disk(peer.server, peer.number, group, disk);
+                        self.tcp.peers.lock().checks.record_disk(peer.server, peer.number, group, disk);
                     }
                     self.deliver(peer, group, message);
                 }
                 FrameKind::Ping => {
-                    lock(&self.tcp.peers).receive_ping(peer, lane, codec::decode(frame.body).map_err(malformed)?)
+                    self.tcp.peers.lock().receive_ping(peer, lane, codec::decode(frame.body).map_err(malformed)?)
                 }
                 // The other side closes the connection, and the body is its reason.
                 FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
@@ -283,7 +282,7 @@ impl Endpoint {
         message.from = peer.server;
         // The peer reports that our data is still arriving there, so our connection is slow but not stalled.
         if matches!(message.body, Body::Receiving) {
-            lock(&self.tcp.peers).mark_arriving(peer, Instant::now());
+            self.tcp.peers.lock().mark_arriving(peer, Instant::now());
         }
         self.host.receive(group, message);
     }

@@ -15,7 +15,6 @@ use super::listener::Listener;
 use super::peers::{CHECK_INTERVAL, ProcessId};
 use super::thread_choice::ThreadPlace;
 use super::{Endpoint, GroupEndpoint};
-use crate::sync::lock;
 use crate::tls;
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
@@ -116,7 +115,7 @@ impl Endpoint {
     ) -> Result<(), HandshakeError> {
         tls::move_to_this_thread(&mut connection.socket);
         let process = ProcessId { server: connection.server, number: connection.process };
-        let has_room = lock(&self.tcp.peers).has_room_for(process, lane);
+        let has_room = self.tcp.peers.lock().has_room_for(process, lane);
         // The main connection has just ended, which is no fault of this one. The other server dials both again.
         if !has_room && lane == Lane::Control {
             return Ok(());

@@ -7,14 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use metrics::gauge;
+use parking_lot::Mutex;
 use raft_runtime::internals::StopGuard;
-
-use crate::sync::lock;
 
 /// A budget of connections. All ports of a server use one, and so can a port of your own. Clones share the budget.
 ///
@@ -83,11 +82,11 @@ impl OpenConnections {
     #[must_use]
     pub fn admit(&self, client: u64, is_authenticated: bool) -> Option<ConnectionPlace> {
         let now = Instant::now();
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         if table.connections.len() >= table.max {
             let evicted = table.choose_evicted(client, now)?;
             if let Some(usage) = table.remove(evicted) {
-                lock(&usage).give(Order::MakeRoom);
+                usage.lock().give(Order::MakeRoom);
             }
         }
         let usage = Arc::new(Mutex::new(Usage { idle_since: Some(now), order: None, waker: Waker::noop().clone() }));
@@ -104,12 +103,12 @@ impl OpenConnections {
     /// The number of open connections.
     #[must_use]
     pub fn count(&self) -> usize {
-        lock(&self.0).connections.len()
+        self.0.lock().connections.len()
     }
 
     /// Orders all connections to close after their last responses. The server waits for them through `stop`.
     pub(super) fn close_all(&self, stop: &StopGuard) {
-        lock(&self.0).connections.values().for_each(|(_, usage)| lock(usage).give(Order::ShutDown(stop.clone())));
+        self.0.lock().connections.values().for_each(|(_, usage)| usage.lock().give(Order::ShutDown(stop.clone())));
     }
 }
 
@@ -117,37 +116,37 @@ impl ConnectionPlace {
     /// Records since when the connection has waited for input. `None` means that it has a request or an unsent
     /// response.
     pub fn set_idle_since(&self, since: Option<Instant>) {
-        lock(&self.usage).idle_since = since;
+        self.usage.lock().idle_since = since;
     }
 
     /// Records that the client has authenticated itself. Its connection is then no longer among the first to be
     /// evicted.
     pub fn authenticate(&self) {
-        lock(&self.table.0).unauthenticated.remove(&self.number);
+        self.table.0.lock().unauthenticated.remove(&self.number);
     }
 
     /// Completes once a new connection has taken this place. Close the connection then. Only one task may wait for
     /// this.
     pub fn evicted(&self) -> impl Future<Output = ()> + use<> {
         let usage = self.usage.clone();
-        poll_fn(move |context| lock(&usage).poll_order(context).map(drop))
+        poll_fn(move |context| usage.lock().poll_order(context).map(drop))
     }
 
     /// Takes the order for this connection. If there is none, the next one wakes `context`.
     pub(super) fn poll_order(&self, context: &Context<'_>) -> Poll<Order> {
-        lock(&self.usage).poll_order(context)
+        self.usage.lock().poll_order(context)
     }
 
     /// Returns a function that closes the connection after its last responses.
     pub(super) fn closer(&self) -> impl FnOnce(StopGuard) + use<> {
         let usage = self.usage.clone();
-        move |stop| lock(&usage).give(Order::ShutDown(stop))
+        move |stop| usage.lock().give(Order::ShutDown(stop))
     }
 }
 
 impl Drop for ConnectionPlace {
     fn drop(&mut self) {
-        lock(&self.table.0).remove(self.number);
+        self.table.0.lock().remove(self.number);
     }
 }
 
@@ -170,7 +169,7 @@ impl Table {
 
         let new_client_count = count(new_client);
         let closable = sample.iter().filter_map(|(number, (client, usage))| {
-            let idle_for = lock(usage).idle_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+            let idle_for = usage.lock().idle_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
             let owner_count = count(*client);
             // A busy connection is closed only if its client then still has as many as the new one. Otherwise the two
             // clients would evict each other again and again.
@@ -264,7 +263,7 @@ mod tests {
                 prop_assert!(open.count() == places.len() && places.len() <= 4);
             }
             drop(places);
-            prop_assert!(open.count() == 0 && lock(&open.0).unauthenticated.is_empty());
+            prop_assert!(open.count() == 0 && open.0.lock().unauthenticated.is_empty());
         }
     }
 }

@@ -11,7 +11,6 @@ use raft_runtime::internals::ServerView;
 use raft_runtime::{Error, Inbox};
 
 use super::TcpState;
-use crate::sync::lock;
 use crate::tls;
 use crate::wire::status::{ServerDetails, ServerStatus};
 
@@ -41,7 +40,7 @@ impl TcpState {
         };
         let mut remarks = remarks(&status, details.quota_bytes);
         remarks.extend(tls::expiry_warnings(self.options.tls.as_ref(), &self.options.port_security));
-        let peers = lock(&self.peers);
+        let peers = self.peers.lock();
         remarks.extend(peers.round_trip_remark(members.members(), timeout));
         Ok(ServerStatus {
             id: status.id,

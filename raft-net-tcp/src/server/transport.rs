@@ -19,7 +19,6 @@ use tokio::time::sleep;
 use super::Endpoint;
 use super::listener::Listener;
 use super::peers::{CHECK_INTERVAL, Loss, Peers};
-use crate::sync::lock;
 use crate::wire::handshake::Lane;
 use crate::wire::protocol::CloseReason;
 
@@ -76,11 +75,11 @@ impl raft_core::Transport for TcpTransport {
 
 impl HostTransport for TcpTransport {
     fn send(&mut self, group: GroupId, message: Message) {
-        lock(&self.endpoint.tcp.peers).send(group, message);
+        self.endpoint.tcp.peers.lock().send(group, message);
     }
 
     fn flush(&mut self) {
-        let mut peers = lock(&self.endpoint.tcp.peers);
+        let mut peers = self.endpoint.tcp.peers.lock();
         let due = self.endpoint.flush_peers(&mut peers, Instant::now());
         // `maintain_peers` must set its timer for the delayed message.
         if due.is_some() {
@@ -89,7 +88,7 @@ impl HostTransport for TcpTransport {
     }
 
     fn discard_data(&mut self, group: GroupId) {
-        lock(&self.endpoint.tcp.peers).discard_data(group);
+        self.endpoint.tcp.peers.lock().discard_data(group);
     }
 
     fn set_peers(&mut self, group: GroupId, peers: &BTreeMap<NodeId, PeerAddress>) {
@@ -106,13 +105,13 @@ impl HostTransport for TcpTransport {
         // Dropping an entry aborts its tasks.
         self.dialing.retain(|_, dialing| !dialing.groups.is_empty());
 
-        let mut connections = lock(&self.endpoint.tcp.peers);
+        let mut connections = self.endpoint.tcp.peers.lock();
         connections.set_addresses(group, peers);
         connections.set_wanted(self.dialing.keys().map(|(peer, _)| *peer).collect());
     }
 
     fn confirm_address(&mut self, group: GroupId, peer: NodeId, disk: Incarnation) -> bool {
-        lock(&self.endpoint.tcp.peers).confirm_address(group, peer, disk)
+        self.endpoint.tcp.peers.lock().confirm_address(group, peer, disk)
     }
 
     /// Returns the address of this server if the configuration does not have it: the configured one with port 0
@@ -134,7 +133,7 @@ impl Drop for TcpTransport {
         let stop = self.endpoint.host.stop_guard();
         self.endpoint.tcp.clients.close_all(&stop);
         self.endpoint.tcp.admins.close_all(&stop);
-        lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
+        self.endpoint.tcp.peers.lock().close(&CloseReason::ShuttingDown);
         self.flush();
     }
 }
@@ -154,7 +153,7 @@ impl Endpoint {
         let mut next_check = Instant::now();
         poll_fn(|context| {
             loop {
-                let mut peers = lock(&self.tcp.peers);
+                let mut peers = self.tcp.peers.lock();
                 let now = Instant::now();
                 peers.waker.clone_from(context.waker());
                 while let Some((peer, address)) = peers.checks.next_unstarted() {

@@ -21,7 +21,6 @@ use super::open_connections::ConnectionPlace;
 use super::thread_choice::ThreadPlace;
 use crate::address::connect_tcp;
 use crate::link::Link;
-use crate::sync::lock;
 use crate::time::deadline_after;
 use crate::tls::Socket;
 use crate::wire::frame::FrameKind;
@@ -72,7 +71,7 @@ impl GroupEndpoint {
             return self.tcp.address.get().map(ToString::to_string);
         }
         let address = self.member_address(server)?;
-        let is_connected = lock(&self.tcp.peers).connected().any(|id| id == server);
+        let is_connected = self.tcp.peers.lock().connected().any(|id| id == server);
         // A tunnel must not bypass a simulated network failure (`link.rs`).
         if is_connected && !self.tcp.is_cut(Link::Server(server)) { Some(address) } else { None }
     }

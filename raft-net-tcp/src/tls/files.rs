@@ -8,11 +8,12 @@
 //! symbolic link is replaced, as in Kubernetes, and on network file systems.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io, thread};
 
 use metrics::gauge;
+use parking_lot::Mutex;
 use raft_runtime::Cause;
 use rustls::pki_types::UnixTime;
 use tracing::subscriber::NoSubscriber;
@@ -21,7 +22,6 @@ use tracing::{Dispatch, dispatcher, info, warn};
 use super::expiry::Validity;
 use super::pem::{KeyMaterial, PemFiles, invalid};
 use crate::error::TcpError;
-use crate::sync::lock;
 
 /// The current version of a certificate, its key and its authority, and the [`Credentials`] made from them.
 pub(super) struct WatchedFiles<C> {
@@ -81,14 +81,14 @@ impl<C: Credentials> WatchedFiles<C> {
 
     /// Returns the current version, for a new connection.
     pub(super) fn credentials(&self) -> Arc<C> {
-        lock(&self.credentials).clone()
+        self.credentials.lock().clone()
     }
 
     /// Reads the files now, and uses them if they have changed and are valid. Also updates the metrics of the expiry,
     /// even after an error: they show the files that are in use.
     pub(super) fn reload(&self) -> Result<(), TcpError> {
         let result = self.replace_if_changed();
-        for (file, validity) in ["certificate", "authority"].into_iter().zip(*lock(&self.validities)) {
+        for (file, validity) in ["certificate", "authority"].into_iter().zip(*self.validities.lock()) {
             if let Some(validity) = validity {
                 gauge!("raft_tls_expiry_timestamp_seconds", "owner" => self.credentials().owner(), "file" => file)
                     .set(Duration::from_secs(validity.end));
@@ -99,7 +99,7 @@ impl<C: Credentials> WatchedFiles<C> {
 
     /// Whether the certificate that is in use has expired.
     pub(super) fn has_expired(&self) -> bool {
-        let [certificate, _] = *lock(&self.validities);
+        let [certificate, _] = *self.validities.lock();
         certificate.is_some_and(|validity| validity.has_ended(UnixTime::now().as_secs()))
     }
 
@@ -107,7 +107,7 @@ impl<C: Credentials> WatchedFiles<C> {
     pub(super) fn explain_dates(&self, error: io::Error) -> io::Error {
         // Unlike `rustls`, other TLS libraries also reject a certificate whose authority has expired.
         let now = UnixTime::now().as_secs();
-        let has_expired = lock(&self.validities).iter().flatten().any(|validity| validity.has_ended(now));
+        let has_expired = self.validities.lock().iter().flatten().any(|validity| validity.has_ended(now));
         super::explain_dates(error, has_expired)
     }
 
@@ -115,7 +115,7 @@ impl<C: Credentials> WatchedFiles<C> {
     pub(super) fn expiry_warnings(&self) -> Vec<String> {
         let owner = self.credentials().owner();
         let now = UnixTime::now().as_secs();
-        let validities = ["certificate", "authority"].into_iter().zip(*lock(&self.validities));
+        let validities = ["certificate", "authority"].into_iter().zip(*self.validities.lock());
         validities.filter_map(|(file, validity)| validity?.warning(&format!("the {file} of {owner}"), now)).collect()
     }
 
@@ -129,7 +129,7 @@ impl<C: Credentials> WatchedFiles<C> {
     /// Replaces the credentials if the files have changed. After an error nothing has changed, so the next call tries
     /// the same files again.
     fn replace_if_changed(&self) -> Result<(), TcpError> {
-        let mut current = lock(&self.contents);
+        let mut current = self.contents.lock();
         let contents = current.0.read_again()?;
         if contents == current.0 {
             return Ok(());
@@ -149,8 +149,8 @@ impl<C: Credentials> WatchedFiles<C> {
             return Err(invalid(path)(rejection));
         }
 
-        *lock(&self.credentials) = new.into();
-        *lock(&self.validities) = [material.validity, material.authority_validity];
+        *self.credentials.lock() = new.into();
+        *self.validities.lock() = [material.validity, material.authority_validity];
         info!("{}: loaded the new certificate files", path.display());
         *current = (contents, material);
         Ok(())

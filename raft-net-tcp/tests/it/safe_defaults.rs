@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_kv::internals::KvCommand;
 use raft_net_kv::internals::serve_redis;
-use raft_net_tcp::{Application, Options, Raft, ServerError, Tcp, TcpError, TcpOptions, start};
+use raft_net_tcp::{Application, Options, Raft, ServerError, Tcp, TcpError, start};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -10,8 +10,9 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
@@ -23,7 +24,7 @@ use crate::executor::Executor;
 use crate::inbox::client_thread::{ClientThread, RunningThreads};
 use crate::inbox::host::{HostInbox, HostShared};
 use crate::options::RaftOptions;
-use crate::threads::{LINGER, lock, new_runtime, server_span, spawn_thread};
+use crate::threads::{LINGER, new_runtime, server_span, spawn_thread};
 use crate::transport::HostTransport;
 
 /// Shared by all handles of a host and of its groups. Dropping it stops the host.
@@ -150,7 +151,7 @@ async fn serve<T: HostTransport + 'static, S>(
 /// Waits until the dropped hosts have stopped that may still have this port or these files. `new` is the
 /// host that needs these, if the caller is one.
 pub(crate) async fn wait_for_dropped(options: &RaftOptions, new: Option<&Arc<HostShared>>) {
-    let dropped: Vec<Arc<HostShared>> = lock(&DROPPED).iter().filter_map(Weak::upgrade).collect();
+    let dropped: Vec<Arc<HostShared>> = DROPPED.lock().iter().filter_map(Weak::upgrade).collect();
     // `new` may have been dropped too. It waits only for earlier hosts, so that it never waits for itself, and two
     // hosts never wait for each other.
     let earlier = dropped.iter().take_while(|host| new.is_none_or(|new| !Arc::ptr_eq(host, new)));
@@ -171,7 +172,7 @@ impl Drop for CloseOnDrop {
 impl Drop for RunningHost {
     fn drop(&mut self) {
         self.0.stop();
-        let mut dropped = lock(&DROPPED);
+        let mut dropped = DROPPED.lock();
         dropped.retain(|host| host.strong_count() > 0);
         dropped.push(Arc::downgrade(&self.0));
     }

@@ -3,8 +3,9 @@
 //! The handle passes an `AnyApplication` to the supervisor, and each run gets a new state machine from it. The replica
 //! uses that as a `dyn StateMachine`. The few operations that need its type are in `TypedMachine`.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use raft_core::StateMachine;
 use raft_core::error::{DatabaseError, StartError};
 use raft_core::machine::DatabaseContent;
@@ -13,7 +14,6 @@ use raft_typed::Replicated;
 use crate::error::ServerError;
 use crate::inbox::machine::{ApplicationType, MachineLock, Migrate, SharedMachine};
 use crate::options::RaftOptions;
-use crate::threads::lock;
 
 /// The initial value of an application of any type.
 pub(crate) struct AnyApplication {
@@ -80,11 +80,11 @@ pub(crate) fn refuse_unreplicated(machine: &mut dyn StateMachine) -> Result<(), 
 
 impl<A: Replicated> MachineFactory for Mutex<A> {
     fn machine(&self) -> Box<dyn StateMachine> {
-        Box::new(lock(self).machine())
+        Box::new(self.lock().machine())
     }
 
     fn machine_for_run(self: Arc<Self>, options: &RaftOptions) -> (SharedMachine, Arc<dyn TypedMachine>) {
-        let machine = MachineLock::new(lock(&self).machine(), options.executor.clone(), options.client_thread_count());
+        let machine = MachineLock::new(self.lock().machine(), options.executor.clone(), options.client_thread_count());
         let locks = Arc::new(TypedLocks { initial: self, machine: machine.clone(), reader: OnceLock::new() });
         let typed = locks.clone();
         (SharedMachine::new(machine, move |migrate| typed.dry_run(migrate)), locks)
@@ -93,7 +93,7 @@ impl<A: Replicated> MachineFactory for Mutex<A> {
 
 impl<A: Replicated> TypedLocks<A> {
     fn dry_run(&self, migrate: Migrate<'_>) -> Result<(), DatabaseError> {
-        let unopened = || lock(&self.initial).machine();
+        let unopened = || self.initial.lock().machine();
         self.machine.dry_run(migrate, self.reader.get().map(Arc::as_ref), unopened, A::reader)
     }
 }
@@ -109,7 +109,7 @@ impl<A: Replicated> TypedMachine for TypedLocks<A> {
     }
 
     fn close(&self) {
-        let initial = lock(&self.initial);
+        let initial = self.initial.lock();
         if let Some(reader) = self.reader.get() {
             reader.close(initial.machine());
         }

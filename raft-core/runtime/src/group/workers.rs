@@ -17,9 +17,10 @@
 use std::collections::VecDeque;
 use std::mem::{replace, take};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use raft_core::error::StorageError;
 use raft_core::replica::SnapshotRequest;
 use raft_core::{Bytes, Replica, StateMachine, Storage, Transport};
@@ -29,7 +30,6 @@ use crate::error::ServerError;
 use crate::executor::Executor;
 use crate::inbox::Shared;
 use crate::inbox::machine::Serve;
-use crate::threads::lock;
 use crate::threads::pool::Pool;
 
 /// The event loop's end of a queue of tasks. They run one at a time, in their order. Dropping the worker cancels those
@@ -101,7 +101,7 @@ impl<T: Send + 'static> Worker<T> {
     /// Queues a task, without waiting for it.
     pub(crate) fn run(&mut self, task: T) {
         self.unfinished += 1;
-        let mut state = lock(&self.queue.state);
+        let mut state = self.queue.state.lock();
         state.inputs.push_back(task);
         // The pool gets one call at a time, which keeps the tasks in order. That call schedules the next one.
         let was_scheduled = replace(&mut state.is_scheduled, true);
@@ -119,7 +119,7 @@ impl<T: Send + 'static> Worker<T> {
     ) -> Result<Option<T>, ServerError> {
         // The counter spares an idle worker the lock.
         while self.unfinished > 0 {
-            let output = lock(&self.queue.state).outputs.as_mut().and_then(VecDeque::pop_front);
+            let output = self.queue.state.lock().outputs.as_mut().and_then(VecDeque::pop_front);
             match output {
                 Some(Output::Finished(task)) => {
                     self.unfinished -= 1;
@@ -158,7 +158,7 @@ impl<T: Send + 'static> Worker<T> {
 
 impl<T> Drop for Worker<T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.queue.state);
+        let mut state = self.queue.state.lock();
         // The tasks are freed after the lock is released. Dropping a request fails it, which unblocks the running task.
         let _tasks = (take(&mut state.inputs), state.outputs.take());
         drop(state);
@@ -184,12 +184,12 @@ impl<T: Send + 'static> TaskQueue<T> {
     /// Runs one task. The next one goes to the end of the pool's queue, behind those of the other groups.
     fn run_next(self: &Arc<Self>, serve: Serve<'_>) {
         // The queue is empty if the worker was dropped meanwhile.
-        let Some(task) = lock(&self.state).inputs.pop_front() else { return };
+        let Some(task) = self.state.lock().inputs.pop_front() else { return };
         let run = AssertUnwindSafe(|| Output::Finished((self.run)(task, serve)));
         let Ok(output) = catch_unwind(run) else { return self.send(Output::Panicked) };
         self.send(output);
 
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_scheduled = !state.inputs.is_empty();
         if state.is_scheduled {
             drop(state);
@@ -206,7 +206,7 @@ impl<T: Send + 'static> TaskQueue<T> {
 
     /// Passes an output to the event loop, and wakes the group. Discards it if the worker is dropped.
     fn send(&self, output: Output<T>) {
-        if let Some(outputs) = &mut lock(&self.state).outputs {
+        if let Some(outputs) = &mut self.state.lock().outputs {
             outputs.push_back(output);
         }
         self.shared.request_poll();

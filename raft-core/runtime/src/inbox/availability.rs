@@ -4,9 +4,10 @@
 //! `policy/availability.rs` decides when that is the case. This file has the timer for that rule, and the methods with
 //! which the connections of clients ask for its result.
 
-use std::sync::{Arc, PoisonError, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLockWriteGuard;
 use raft_core::error::Refusal;
 use tokio::time::sleep;
 
@@ -51,11 +52,11 @@ impl Inbox {
 impl Shared {
     /// The reason for which the server refuses the requests of remote clients, if it does.
     pub(super) fn refusal(&self) -> Option<Refusal> {
-        self.availability.read().unwrap_or_else(PoisonError::into_inner).refusal()
+        self.availability.read().refusal()
     }
 
     pub(crate) fn availability_mut(&self) -> RwLockWriteGuard<'_, Availability> {
-        self.availability.write().unwrap_or_else(PoisonError::into_inner)
+        self.availability.write()
     }
 }
 

@@ -17,7 +17,6 @@ use super::host::HostKind;
 use super::{ServerState, Shared};
 use crate::error::ServerError;
 use crate::options::RaftOptions;
-use crate::threads::lock;
 
 /// The state from which the gauges of a group were last set.
 #[derive(Default)]
@@ -36,7 +35,7 @@ impl Shared {
     pub(crate) fn record_gauges(&self) {
         let is_available = self.refusal().is_none();
         // The status is read under this lock, so that an older one never replaces a newer one.
-        let mut recorded = lock(&self.gauges);
+        let mut recorded = self.gauges.lock();
         let published = self.status.borrow().clone();
         let is_same = recorded.status.as_ref().is_some_and(|status| Arc::ptr_eq(status, &published));
         let values = match &*published {

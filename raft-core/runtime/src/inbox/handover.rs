@@ -8,7 +8,6 @@
 use std::sync::{Arc, OnceLock};
 
 use super::{ConfirmedState, Shared, Waiting, Write};
-use crate::threads::lock;
 
 /// The requests of one client thread for one group, since its last handover.
 #[derive(Default)]
@@ -37,7 +36,7 @@ impl Shared {
     pub(super) fn push_read(self: &Arc<Self>, caller: Waiting<ConfirmedState>) {
         match caller.thread.and_then(|thread| Some((thread, self.collections.get(thread)?))) {
             Some((thread, collection)) => {
-                let mut collection = lock(collection);
+                let mut collection = collection.lock();
                 collection.reads.push(caller);
                 self.schedule_handover(thread, &mut collection);
             }
@@ -50,7 +49,7 @@ impl Shared {
     pub(super) fn push_write(self: &Arc<Self>, write: Write) -> WriteNumber {
         match write.caller.thread.and_then(|thread| Some((thread, self.collections.get(thread)?))) {
             Some((thread, collection)) if write.lane.client.is_some() => {
-                let mut collection = lock(collection);
+                let mut collection = collection.lock();
                 let offset = collection.writes.len() as u64;
                 let number = WriteNumber::Collected { first: collection.first_number.clone(), offset };
                 collection.bytes += write.command.len();
@@ -65,13 +64,13 @@ impl Shared {
     /// Hands over the requests of one client thread. That thread calls this at the end of its pass.
     pub(super) fn hand_over_from(&self, thread: usize) {
         if let Some(collection) = self.collections.get(thread) {
-            self.hand_over(&mut lock(collection));
+            self.hand_over(&mut collection.lock());
         }
     }
 
     /// Hands over the requests of all client threads. Each tick does so, because a pass may take long (fault P9).
     pub(crate) fn hand_over_all(&self) {
-        self.collections.iter().for_each(|collection| self.hand_over(&mut lock(collection)));
+        self.collections.iter().for_each(|collection| self.hand_over(&mut collection.lock()));
     }
 
     /// Makes sure that the request which was just collected reaches the event loop.

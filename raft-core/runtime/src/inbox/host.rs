@@ -7,8 +7,9 @@
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_core::internals::{Groups, OpenMode, Route, share};
 use raft_core::{Configuration, GroupId, Message, NodeId};
 use tokio::sync::{Notify, SetOnce, oneshot};
@@ -21,7 +22,6 @@ use crate::inbox::stop_guard::StopGuards;
 use crate::inbox::{Inbox, ServerState, Shared};
 use crate::options::RaftOptions;
 use crate::policy::message_queue::MESSAGES_MAX;
-use crate::threads::lock;
 use crate::threads::pool::Pools;
 
 /// The inputs of a [`Host`](crate::Host), for its transport. Clones refer to the same host, and do not keep it running.
@@ -241,7 +241,7 @@ impl HostShared {
     }
 
     pub(crate) fn groups(&self) -> MutexGuard<'_, Groups<Arc<Shared>>> {
-        lock(&self.groups)
+        self.groups.lock()
     }
 
     pub(crate) fn open_groups(&self) -> usize {
@@ -332,7 +332,7 @@ impl HostShared {
         self.stop();
         // These closures own the parts of groups that never started. Drop them outside the lock, and before the end is
         // published.
-        let unstarted = std::mem::take(&mut lock(&self.work).opened);
+        let unstarted = std::mem::take(&mut self.work.lock().opened);
         drop(unstarted);
         // Groups remain if the host could not start, has panicked, or has stopped together with its only group.
         let remaining: Vec<GroupId> = self.groups().iter_mut().map(|(group, _)| group).collect();
@@ -348,7 +348,7 @@ impl HostShared {
 
     /// Adds work, and wakes the event loop.
     fn push(&self, push: impl FnOnce(&mut Work)) {
-        push(&mut lock(&self.work));
+        push(&mut self.work.lock());
         self.woken.notify_one();
     }
 }

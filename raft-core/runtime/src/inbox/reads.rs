@@ -11,16 +11,16 @@
 //! is `machine.rs`.
 
 use std::future::poll_fn;
-use std::sync::{Condvar, Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use tokio::task::yield_now;
 
 use crate::error::Error;
 use crate::executor::Executor;
 use crate::policy::read_scheduler::{Place, ReadScheduler};
-use crate::threads::lock;
 
 /// The waiting reads of one state machine.
 pub(crate) struct Reads {
@@ -81,7 +81,7 @@ impl Reads {
         };
         let queue = self.queue_of(reader);
         let attempt = || {
-            let is_slice_used_up = needs_slice && !lock(&queue.scheduler).has_time();
+            let is_slice_used_up = needs_slice && !queue.scheduler.lock().has_time();
             if is_slice_used_up { None } else { try_lock() }
         };
         // Most reads can run at once, and need no place in the scheduler.
@@ -90,12 +90,12 @@ impl Reads {
         }
 
         let start = self.executor.now();
-        let read = WaitingRead { reads: self, queue, place: lock(&queue.scheduler).join(client, start) };
+        let read = WaitingRead { reads: self, queue, place: queue.scheduler.lock().join(client, start) };
         loop {
             // No timer renews a slice. The first waiting read does, after it has let the thread serve its sockets.
-            if needs_slice && lock(&queue.scheduler).is_due_to_begin_slice(read.place) {
+            if needs_slice && queue.scheduler.lock().is_due_to_begin_slice(read.place) {
                 yield_now().await;
-                lock(&queue.scheduler).begin_slice();
+                queue.scheduler.lock().begin_slice();
             }
             if let Some(state) = attempt() {
                 return state;
@@ -113,7 +113,7 @@ impl Reads {
     pub(crate) fn run_in_slice<R>(&self, reader: Reader, read: impl FnOnce() -> R) -> R {
         let start = self.executor.now();
         let result = read();
-        lock(&self.queue_of(reader).scheduler).count_read(self.executor.now() - start);
+        self.queue_of(reader).scheduler.lock().count_read(self.executor.now() - start);
         result
     }
 
@@ -123,12 +123,12 @@ impl Reads {
         // Tasks that follow each other without a gap would starve the reads. All threads use the same pause, so it does
         // not grow with their number.
         let mut start = self.executor.now();
-        if let Some(pause) = self.queues().filter_map(|queue| lock(&queue.scheduler).begin_pause(start)).max() {
+        if let Some(pause) = self.queues().filter_map(|queue| queue.scheduler.lock().begin_pause(start)).max() {
             let end = Instant::now() + pause;
             self.queues().for_each(|queue| queue.pause_until(end));
             start = self.executor.now();
         }
-        self.queues().for_each(|queue| lock(&queue.scheduler).begin_task(start));
+        self.queues().for_each(|queue| queue.scheduler.lock().begin_task(start));
 
         let result = task();
         let end = self.executor.now();
@@ -166,17 +166,14 @@ impl Reads {
 impl ReadQueue {
     /// Blocks until no read waits any more, or until `end`.
     fn pause_until(&self, end: Instant) {
-        let limit = end.saturating_duration_since(Instant::now());
-        drop(self.pause_ended.wait_timeout_while(lock(&self.scheduler), limit, |it| it.is_pause_needed()));
+        self.pause_ended.wait_while_until(&mut self.scheduler.lock(), |it| it.is_pause_needed(), end);
     }
 
     /// Changes the scheduler, and wakes the task and the reads that can then continue.
     fn update(&self, change: impl FnOnce(&mut ReadScheduler<Waker>)) {
-        let mut scheduler = lock(&self.scheduler);
-        let was_pausing = scheduler.is_pause_needed();
+        let mut scheduler = self.scheduler.lock();
         change(&mut scheduler);
-        // A notification costs a system call, even if no thread waits for it.
-        if was_pausing && !scheduler.is_pause_needed() {
+        if !scheduler.is_pause_needed() {
             self.pause_ended.notify_one();
         }
         let wave = scheduler.next_wave();

@@ -14,10 +14,11 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_core::{GroupId, NodeId};
 use slab::Slab;
 use tokio::sync::oneshot;
@@ -25,7 +26,7 @@ use tracing::{Span, warn};
 
 use crate::error::ServerError;
 use crate::executor::Executor;
-use crate::threads::{lock, spawn_thread};
+use crate::threads::spawn_thread;
 
 /// One pool per kind of work, so that long tasks do not delay short ones.
 pub(crate) struct Pools {
@@ -124,7 +125,7 @@ impl Pool {
 
     /// Runs a task of a group. A panic ends only that task.
     pub(crate) fn run(self: &Arc<Self>, group: GroupId, task: Task) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.queue.push_back((group, task));
         if let Executor::Virtual(time) = &self.executor {
             drop(state);
@@ -154,12 +155,12 @@ impl Pool {
 
     /// Returns the number of tasks that wait before the first one of this group, or `None` if it has no waiting task.
     pub(crate) fn position(&self, group: GroupId) -> Option<u64> {
-        lock(&self.state).queue.iter().position(|(owner, _)| *owner == group).map(|position| position as u64)
+        self.state.lock().queue.iter().position(|(owner, _)| *owner == group).map(|position| position as u64)
     }
 
     /// Whether no task waits or runs.
     pub(crate) fn is_idle(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.queue.is_empty() && state.running.is_empty()
     }
 
@@ -173,13 +174,13 @@ impl Pool {
     /// Runs the first waiting task on the calling thread.
     fn run_next_in_place(&self) {
         // `skip_delays` may have been faster than the timer.
-        let Some((_, task)) = lock(&self.state).queue.pop_front() else { return };
+        let Some((_, task)) = self.state.lock().queue.pop_front() else { return };
         drop(catch_unwind(AssertUnwindSafe(task)));
     }
 
     /// Marks the tasks that have become slow, and starts threads in their place.
     fn tick(self: &Arc<Self>, now: Instant, groups: usize) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         state.groups = groups;
         state.has_newly_slow = false;
         for (_, task) in &mut state.running {
@@ -203,7 +204,7 @@ impl Pool {
     fn close(&self) {
         // On virtual time, the runtime may end next, and drop the timers.
         self.skip_delays();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_closed = true;
         state.idle.drain(..).for_each(|thread| thread.unpark());
     }
@@ -234,14 +235,14 @@ impl Pool {
 
     /// The body of a thread: runs tasks, and waits for more, until the pool no longer needs it.
     fn work(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let mut is_unused = false;
         loop {
             if let Some((group, task)) = state.queue.pop_front() {
                 let key = state.running.insert(Running { group, since: None, is_slow: false });
                 drop(state);
                 drop(catch_unwind(AssertUnwindSafe(task)));
-                state = lock(&self.state);
+                state = self.state.lock();
                 let finished = state.running.try_remove(key);
                 if finished.is_some_and(|task| task.is_slow) {
                     state.slow -= 1;
@@ -277,7 +278,7 @@ impl Pool {
         }
 
         // `run` and `close` remove the threads that they wake. So a thread that is still listed was not needed.
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_unused = state.idle.extract_if(.., |thread| thread.id() == id).count() > 0;
         (state, is_unused)
     }
@@ -310,7 +311,8 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{RwLock, mpsc};
+    use parking_lot::RwLock;
+    use std::sync::mpsc;
 
     use super::*;
 
@@ -318,7 +320,7 @@ mod tests {
     fn threads_that_hang_are_replaced_at_once_up_to_a_limit() {
         let pool = Pool::new(NodeId(1), "test", 1, Executor::Threads);
         let gate = Arc::new(RwLock::new(()));
-        let closed = gate.write().unwrap();
+        let closed = gate.write();
         let (begin, begun) = mpsc::channel();
         for group in (0..100).map(GroupId) {
             let gate = gate.clone();
@@ -329,7 +331,7 @@ mod tests {
         let now = Instant::now();
         let threads_after = |periods: u32| {
             pool.tick(now + periods * SLOW_AFTER, 100);
-            lock(&pool.state).threads
+            pool.state.lock().threads
         };
         begun.recv().unwrap();
         assert_eq!([0, 2].map(threads_after), [1, 1 + REPLACED_MAX]);

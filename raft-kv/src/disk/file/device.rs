@@ -8,12 +8,11 @@
 //! `claimed_max - claimed` bytes are available. So a claim takes effect at once, without a lock or a system call.
 
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use super::lock;
+use parking_lot::Mutex;
 
 /// The space accounting of one host. All amounts are in bytes.
 #[derive(Debug)]
@@ -64,7 +63,7 @@ impl Device {
     /// Whether a group may use this number of bytes. Measures the free space again, unless a recent measurement has
     /// shown ample space. A device of unknown size counts as unlimited.
     pub(super) fn has_space_for(&self, bytes: u64) -> bool {
-        let mut measured_at = lock(&self.measured_at);
+        let mut measured_at = self.measured_at.lock();
         let is_outdated = measured_at.elapsed() > MEASUREMENT_AGE_MAX;
         if is_outdated || self.unclaimed_bytes() < bytes.saturating_add(AMPLE_BYTES) {
             *measured_at = Instant::now();

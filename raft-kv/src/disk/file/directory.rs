@@ -7,12 +7,14 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
+use parking_lot::Mutex;
+
+use super::DiskError;
 use super::device::Device;
 use super::open_files::OpenFiles;
-use super::{DiskError, lock};
 use crate::system::{self, FileExt as _};
 
 /// The files that a host keeps open for later use. Each group has an equal share, and at most a quarter. The limit
@@ -78,7 +80,7 @@ impl Directory {
 
     /// Runs `action` under the lock of the open files, and then closes those that exceed this group's share.
     fn with_files<T>(&self, action: impl FnOnce(&mut OpenFiles) -> T) -> T {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         let result = action(&mut files);
         // Even with fewer than four groups, one of them gets at most a quarter.
         let share = OPEN_MAX / self.device.groups().max(4);

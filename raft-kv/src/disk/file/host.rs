@@ -18,15 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raft_core::GroupId;
 
 use super::device::Device;
 use super::directory::{create_dir, free_gradually, parent, sync_dir};
 use super::pool::Pool;
 use super::queue::WriteQueue;
-use super::{DiskError, FileDisk, entries, lock};
+use super::{DiskError, FileDisk, entries};
 use crate::block_log::{belongs_to_log, has_log};
 use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
@@ -164,7 +165,7 @@ impl HostDirectory {
     /// The groups that have a log, or whose directory is or was open.
     #[must_use]
     pub fn stored_groups(&self) -> BTreeSet<GroupId> {
-        lock(&self.groups).stored.clone()
+        self.groups.lock().stored.clone()
     }
 
     /// The groups that were ever deleted. Such a group is also stored if it was opened again.
@@ -250,7 +251,7 @@ impl HostDirectory {
     }
 
     fn lock_group(self: &Arc<Self>, group: GroupId) -> Result<GroupLock, DiskError> {
-        let was_free = lock(&self.groups).in_use.insert(group);
+        let was_free = self.groups.lock().in_use.insert(group);
         if !was_free {
             return Err(DiskError::InUse { dir: Self::group_dir(&self.root, group).display().to_string() });
         }
@@ -260,7 +261,7 @@ impl HostDirectory {
     /// Records whether a group is stored. The device and the pools get the new number of groups, because the shares of
     /// the resources and the number of threads depend on it.
     fn set_stored(&self, group: GroupId, is_stored: bool) {
-        let stored = &mut lock(&self.groups).stored;
+        let stored = &mut self.groups.lock().stored;
         if is_stored {
             stored.insert(group);
         } else {
@@ -284,7 +285,7 @@ impl Drop for HostDirectory {
 
 impl Drop for GroupLock {
     fn drop(&mut self) {
-        lock(&self.host.groups).in_use.remove(&self.group);
+        self.host.groups.lock().in_use.remove(&self.group);
     }
 }
 

@@ -4,10 +4,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::lock;
+use parking_lot::{Condvar, Mutex};
+
 use super::queue::WriteQueue;
 
 /// The threads for one kind of job. One always runs, so work continues if no other can be started. The others start on
@@ -34,13 +35,13 @@ struct PoolState {
 impl Pool {
     pub(super) fn start(name: &'static str, threads_max: usize, work: fn(&Arc<WriteQueue>)) -> io::Result<Arc<Self>> {
         let pool = Arc::new(Self { name, threads_max, work, state: Mutex::default(), wake: Condvar::new() });
-        pool.add_thread(&mut lock(&pool.state))?;
+        pool.add_thread(&mut pool.state.lock())?;
         Ok(pool)
     }
 
     /// Lets a thread perform one job for this queue, after those that already wait.
     pub(super) fn schedule_job(self: &Arc<Self>, queue: &Arc<WriteQueue>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.waiting.push_back(Arc::clone(queue));
         let jobs = state.running + state.waiting.len();
         if state.threads < jobs.min(self.threads_max) {
@@ -58,17 +59,17 @@ impl Pool {
     /// Counts the calling thread as free. Call this before the result of the job is visible, so that the next job of its
     /// group starts no further thread.
     pub(super) fn end_job(&self) {
-        lock(&self.state).running -= 1;
+        self.state.lock().running -= 1;
     }
 
     /// The number of queues that wait before this one; `None` if it does not wait.
     pub(super) fn position(&self, queue: &Arc<WriteQueue>) -> Option<u64> {
-        lock(&self.state).waiting.iter().position(|other| Arc::ptr_eq(other, queue)).map(|position| position as u64)
+        self.state.lock().waiting.iter().position(|other| Arc::ptr_eq(other, queue)).map(|position| position as u64)
     }
 
     /// Lets the threads end after the remaining jobs.
     pub(super) fn close(&self) {
-        lock(&self.state).is_closed = true;
+        self.state.lock().is_closed = true;
         self.wake.notify_all();
     }
 
@@ -86,13 +87,13 @@ impl Pool {
     /// Waits for a job. Returns `None` if this thread must end.
     fn next_job(&self) -> Option<Arc<WriteQueue>> {
         let is_idle = |state: &mut PoolState| state.waiting.is_empty() && !state.is_closed;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.threads > 1 {
-            state = self.wake.wait_timeout_while(state, IDLE_MAX, is_idle).unwrap_or_else(PoisonError::into_inner).0;
+            self.wake.wait_while_for(&mut state, is_idle, IDLE_MAX);
         }
         // The last thread stays. The others may have ended during the wait above.
         if state.threads == 1 {
-            state = self.wake.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner);
+            self.wake.wait_while(&mut state, is_idle);
         }
         let next = state.waiting.pop_front();
         match next {

@@ -15,16 +15,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metrics::histogram;
+use parking_lot::{Condvar, Mutex};
 use tracing::Span;
 
 use super::device::Device;
 use super::directory::FileSystem;
 use super::pool::Pool;
-use super::{DiskError, HostDirectory, lock};
+use super::{DiskError, HostDirectory};
 use crate::block_log::{RECEIVING, SEGMENT};
 use crate::disk::clear_buffer;
 use crate::log_limit::LogLimit;
@@ -126,13 +127,9 @@ impl WriteQueue {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        lock(&self.queue)
-    }
-
     /// Returns the last durable ticket, or the first error.
     pub(super) fn durable(&self) -> Result<u64, DiskError> {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         match &queue.failed {
             Some(error) => Err(error.clone()),
             None => Ok(queue.durable),
@@ -140,45 +137,45 @@ impl WriteQueue {
     }
 
     pub(super) fn set_full_since(&self, when: Option<Instant>) {
-        self.lock().full_since = when;
+        self.queue.lock().full_since = when;
     }
 
     pub(super) fn full_since(&self) -> Option<Instant> {
-        self.lock().full_since
+        self.queue.lock().full_since
     }
 
     pub(super) fn submitted(&self) -> u64 {
-        self.lock().submitted
+        self.queue.lock().submitted
     }
 
     /// Waits for all submitted operations. No thread changes the directory afterwards.
     pub(super) fn close(&self) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.closing = true;
         // A preparation that has not begun is cancelled: its job will find nothing to do.
         if let Some(cancelled) = queue.unprepared.take() {
             self.device.release(cancelled.len);
         }
-        drop(self.job_ended.wait_while(queue, |queue| queue.is_scheduled || queue.is_preparing));
+        self.job_ended.wait_while(&mut queue, |queue| queue.is_scheduled || queue.is_preparing);
     }
 
     /// Marks the queue as failed, and returns its first error, which may be an earlier one.
     pub(super) fn fail(&self, error: DiskError) -> DiskError {
-        self.lock().failed.get_or_insert(error).clone()
+        self.queue.lock().failed.get_or_insert(error).clone()
     }
 
     /// Returns the final name of the prepared file, if one is ready.
     pub(super) fn prepared(&self) -> Option<String> {
-        self.lock().prepared.as_ref().map(|prepared| prepared.name.clone())
+        self.queue.lock().prepared.as_ref().map(|prepared| prepared.name.clone())
     }
 
     pub(super) fn take_prepared(&self) -> Option<PreparedFile> {
-        self.lock().prepared.take()
+        self.queue.lock().prepared.take()
     }
 
     /// Queues an operation without scheduling a writer. It is performed before the next submitted one.
     pub(super) fn submit_without_ticket(&self, operation: QueuedOperation) {
-        self.lock().waiting.push(operation);
+        self.queue.lock().waiting.push(operation);
     }
 
     /// Queues an operation, and returns its ticket.
@@ -212,7 +209,7 @@ impl WriteQueue {
     /// Claims `bytes` of free space, lets `add` change the waiting operations, and returns the next ticket. Schedules a
     /// writer unless the queue has one.
     fn add(self: &Arc<Self>, bytes: usize, add: impl FnOnce(&mut QueueState)) -> Result<u64, DiskError> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if let Some(error) = &queue.failed {
             return Err(error.clone());
         }
@@ -233,7 +230,7 @@ impl WriteQueue {
 
     /// The job of a writer: performs all waiting operations, and reports the result.
     pub(super) fn write_group_commit(self: &Arc<Self>) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let operations = take(&mut queue.waiting);
         let ticket = queue.submitted;
         let failure = queue.failed.clone();
@@ -245,7 +242,7 @@ impl WriteQueue {
             Some(error) => Err(error),
             None => {
                 // `close` waits for this job, so the retries must end then.
-                let may_repeat = || !self.lock().closing;
+                let may_repeat = || !self.queue.lock().closing;
                 catch_panic(|| perform(&*self.file_system, &operations, may_repeat)).flatten()
             }
         };
@@ -268,7 +265,7 @@ impl WriteQueue {
 
     /// See [`FileDisk::sync_time`](super::FileDisk::sync_time).
     pub(super) fn sync_time(&self) -> Option<Duration> {
-        let mut times = Vec::from(self.lock().sync_times.clone());
+        let mut times = Vec::from(self.queue.lock().sync_times.clone());
         times.sort_unstable();
         times.get(times.len() / 2).copied()
     }
@@ -291,7 +288,7 @@ impl WriteQueue {
         duration: Duration,
         result: Result<(), DiskError>,
     ) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         match result {
             Ok(()) => queue.durable = ticket,
             // A failure is final: after a failed sync it is unknown which bytes reached the device, and a second sync
@@ -328,7 +325,7 @@ impl WriteQueue {
 
     /// Whether a new file may be prepared: no other one is waiting, being written, or ready.
     pub(super) fn can_prepare(&self) -> bool {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         queue.unprepared.is_none() && !queue.is_preparing && queue.prepared.is_none()
     }
 
@@ -336,13 +333,13 @@ impl WriteQueue {
     /// because only the caller has the names that are in use.
     pub(super) fn prepare(self: &Arc<Self>, file: PreparedFile) {
         self.device.claim(file.len);
-        self.lock().unprepared = Some(file);
+        self.queue.lock().unprepared = Some(file);
         self.preparers.schedule_job(self);
     }
 
     /// The job of a thread that prepares files: creates the waiting file, and publishes it as `prepared`.
     pub(super) fn write_spare(self: &Arc<Self>) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         // `close` may have cancelled the preparation.
         let Some(spare) = queue.unprepared.take() else { return self.preparers.end_job() };
         queue.is_preparing = true;
@@ -355,7 +352,7 @@ impl WriteQueue {
         }
         self.preparers.end_job();
 
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         match written {
             Ok(()) => {
                 queue.prepared = Some(spare);
@@ -378,7 +375,7 @@ impl WriteQueue {
         reserved?;
 
         // Under large group commits, written zeros cost more than they save.
-        if self.lock().group_commit_bytes >= LARGE_GROUP_COMMIT_BYTES {
+        if self.queue.lock().group_commit_bytes >= LARGE_GROUP_COMMIT_BYTES {
             return self.file_system.sync(file, name);
         }
 
@@ -386,7 +383,7 @@ impl WriteQueue {
         let mut at = 0;
         while at < len {
             // `close` waits for this job, and a long file would delay it.
-            if self.lock().closing {
+            if self.queue.lock().closing {
                 return Err(DiskError::Io { what: format!("prepare {name}: the disk is closing") });
             }
             let part = usize::try_from(len.saturating_sub(at)).unwrap_or(usize::MAX).min(ZEROS_WRITTEN);

@@ -6,15 +6,16 @@
 //! only the watches that they concern. It runs only while there are watches.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use metrics::gauge;
+use parking_lot::Mutex;
 use raft_kv::KvMachine;
 use raft_kv::internals::{Dispatcher, EventFilter, EventQuery, WatchId};
 use raft_kv::store::{EventPage, StoreError};
 use tokio::sync::{Notify, oneshot};
 
-use crate::local::{Consistency, LocalStore, lock};
+use crate::local::{Consistency, LocalStore};
 
 /// One watch in the dispatcher. Dropping this removes it.
 #[derive(Debug)]
@@ -47,13 +48,13 @@ impl LocalStore {
     pub(super) fn subscribe(&self, query: EventQuery, filter: EventFilter) -> Subscription {
         let task = self.get_or_start_task();
         let wakeup = Arc::new(Notify::new());
-        let id = lock(&task.watches).add(query, filter, wakeup.clone());
+        let id = task.watches.lock().add(query, filter, wakeup.clone());
         gauge!("raft_store_watches").increment(1);
         Subscription { task, id, wakeup }
     }
 
     fn get_or_start_task(&self) -> Arc<DispatchTask> {
-        let mut running = lock(&self.dispatcher);
+        let mut running = self.dispatcher.lock();
         if let Some(task) = running.upgrade() {
             return task;
         }
@@ -72,7 +73,7 @@ impl LocalStore {
             // The wait begins before the read, so that it misses no entry.
             let applied = self.inbox.applied();
             // After an error, the server is unavailable until it applies entries again. The next pass then catches up.
-            drop(self.read(Consistency::Local, |store| lock(&watches).dispatch(store)).await);
+            drop(self.read(Consistency::Local, |store| watches.lock().dispatch(store)).await);
             applied.await;
         }
     }
@@ -86,7 +87,7 @@ impl Subscription {
         let id = self.id;
         async move {
             // `Notify` stores a wakeup that nobody waited for, so a wakeup may be stale.
-            while lock(&watches).dispatcher.is_idle(id) {
+            while watches.lock().dispatcher.is_idle(id) {
                 wakeup.notified().await;
             }
         }
@@ -94,15 +95,15 @@ impl Subscription {
 
     /// See [`Dispatcher::is_proving`].
     pub(super) fn is_proving(&self) -> bool {
-        lock(&self.task.watches).dispatcher.is_proving(self.id)
+        self.task.watches.lock().dispatcher.is_proving(self.id)
     }
 
     /// Returns the next page of this watch, without events after the revision `last`. See [`Dispatcher::read`].
     pub(super) fn read(&self, store: &KvMachine, last: u64) -> Result<Option<EventPage>, StoreError> {
         // The lock is free while the page is built. Otherwise this read would block the other client threads.
-        let Some(mut read) = lock(&self.task.watches).dispatcher.begin_read(self.id) else { return Ok(None) };
+        let Some(mut read) = self.task.watches.lock().dispatcher.begin_read(self.id) else { return Ok(None) };
         let page = read.page(store, last)?;
-        lock(&self.task.watches).dispatcher.end_read(read, &page);
+        self.task.watches.lock().dispatcher.end_read(read, &page);
 
         let has_more = page.next <= page.revision;
         if has_more {
@@ -115,7 +116,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        lock(&self.task.watches).remove(self.id);
+        self.task.watches.lock().remove(self.id);
         gauge!("raft_store_watches").decrement(1);
         // A future from `active` can outlive the subscription, and would otherwise wait forever.
         self.wakeup.notify_one();

@@ -17,8 +17,9 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::internals::Users;
@@ -28,7 +29,7 @@ use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 use tracing::Span;
 
-use super::{Consistency, LocalError, LocalStore, lock};
+use super::{Consistency, LocalError, LocalStore};
 
 /// The logins that wait for their hash. The ports limit their number, like that of other requests.
 #[derive(Default)]
@@ -126,7 +127,7 @@ impl HashQueue {
     fn check(&self, users: &Users, name: &str, password: &[u8]) -> Option<String> {
         // An unknown user also costs a hash, so that the time does not reveal which users exist.
         let hash = users.password(name).unwrap_or(PasswordHash::UNKNOWN);
-        let mut logins = lock(&self.last_logins);
+        let mut logins = self.last_logins.lock();
         let fingerprint = logins.hasher().hash_one(password);
         if let Some(last) = logins.get(name).filter(|last| last.hash == hash && last.fingerprint == fingerprint) {
             return Some(last.token.clone());
@@ -142,7 +143,7 @@ impl HashQueue {
     /// Passes all lines, and returns the permit for one hash. All logins lock in the same order, so they cannot
     /// deadlock.
     async fn acquire(&self, LoginSource { connection, ip }: LoginSource, name: &str) -> [OwnedMutexGuard<()>; 5] {
-        let name = lock(&self.lines).hasher().hash_one(name);
+        let name = self.lines.lock().hasher().hash_one(name);
         [
             self.wait_in(Line::Connection(connection)).await,
             self.wait_in(Line::NameFromIp(name, ip)).await,
@@ -154,7 +155,7 @@ impl HashQueue {
 
     /// Waits until this login is the first in a line. Creates the line if it is empty.
     fn wait_in(&self, line: Line) -> impl Future<Output = OwnedMutexGuard<()>> {
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         // Remove the empty lines before the map would grow. Otherwise it would keep every name and IP address ever
         // seen.
         if lines.len() == lines.capacity() {

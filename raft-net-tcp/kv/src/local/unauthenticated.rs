@@ -7,9 +7,10 @@
 //!
 //! The copy may be old, so it never denies a write itself. If it lacks the caller, the current users decide.
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use raft_core::machine::Position;
 use raft_kv::KvMachine;
 use raft_kv::internals::{Caller, Right, Users};
@@ -29,7 +30,7 @@ impl UnauthenticatedFilter {
     pub(super) fn admits(&self, caller: &Caller<'_>) -> bool {
         let Some(copy) = self.users.get() else { return true };
         let is_user = |users: &Users| users.authorize(caller, Right::User).is_ok();
-        copy.read().unwrap_or_else(PoisonError::into_inner).as_deref().is_some_and(is_user)
+        copy.read().as_deref().is_some_and(is_user)
     }
 
     /// Switches the filter on, after the state machine has denied a write. Discards the copy, which may be out of date.
@@ -38,7 +39,7 @@ impl UnauthenticatedFilter {
     }
 
     fn set(&self, users: Option<Arc<Users>>) {
-        *self.users.get_or_init(RwLock::default).write().unwrap_or_else(PoisonError::into_inner) = users;
+        *self.users.get_or_init(RwLock::default).write() = users;
     }
 }
 

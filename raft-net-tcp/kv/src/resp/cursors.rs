@@ -6,11 +6,10 @@
 //! connection.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::local::lock;
+use parking_lot::Mutex;
 
 /// One user's view of the table. A cursor is valid only for the user who got it: another one could learn about its key
 /// from the page that follows it.
@@ -49,7 +48,7 @@ impl ScanCursors {
 
     /// Stores the last key of a page, and returns the cursor for it. Drops the oldest cursors if the table is full.
     pub(super) fn insert(&self, canonical: Bytes) -> u64 {
-        let CursorTable { first, keys, bytes, .. } = &mut *lock(&self.table);
+        let CursorTable { first, keys, bytes, .. } = &mut *self.table.lock();
         *bytes = bytes.saturating_add(canonical.len());
         keys.push_back((canonical, self.user.clone()));
         while keys.len() > CURSORS_MAX || *bytes > BYTES_MAX {
@@ -62,7 +61,7 @@ impl ScanCursors {
 
     /// Returns the key of a cursor, or `None` if the cursor is unknown, has expired, or belongs to another user.
     pub(super) fn get(&self, cursor: u64) -> Option<Bytes> {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let index = usize::try_from(cursor.checked_sub(table.first)?).ok()?;
         let (key, user) = table.keys.get(index)?;
         if *user == self.user { Some(key.clone()) } else { None }
@@ -71,11 +70,11 @@ impl ScanCursors {
     /// Returns the key at which the next `RANDOMKEY` begins. All users share it, because that command needs the
     /// permission for all keys.
     pub(super) fn after_random_key(&self) -> Option<Bytes> {
-        lock(&self.table).after_random_key.clone()
+        self.table.lock().after_random_key.clone()
     }
 
     pub(super) fn set_after_random_key(&self, canonical: Option<Bytes>) {
-        lock(&self.table).after_random_key = canonical;
+        self.table.lock().after_random_key = canonical;
     }
 }
 

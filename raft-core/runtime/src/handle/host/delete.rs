@@ -20,7 +20,6 @@ use crate::group::application::MachineFactory;
 use crate::handle::raft::Raft;
 use crate::inbox::Shared;
 use crate::storage::HostStorage;
-use crate::threads::lock;
 
 /// The parts of a group's last open that a delete needs. They are kept after the group has closed, because only
 /// [`Host::open`] has the type of its state, and so can reach its database.
@@ -57,7 +56,7 @@ impl<S: HostStorage> Host<S> {
     pub async fn force_delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
         let group = group.into();
         // Without an open, the host cannot reach the database, and would leave its data behind.
-        if !lock(&self.stored.last_opens).contains_key(&group) && self.stored.has_database(group) {
+        if !self.stored.last_opens.lock().contains_key(&group) && self.stored.has_database(group) {
             return Err(ServerError::DatabaseUnknown { group });
         }
         self.force_delete_storage(group).await
@@ -90,13 +89,13 @@ impl<S: HostStorage> Host<S> {
     /// Starts the task that deletes a group, if that is allowed. Returns the delete in progress, if there already is
     /// one.
     fn begin_delete(&self, group: GroupId, is_forced: bool) -> Result<Deletion, ServerError> {
-        let mut deletions = lock(&self.stored.deletions);
+        let mut deletions = self.stored.deletions.lock();
         if let Some(deletion) = deletions.get(&group) {
             return Ok(deletion.clone());
         }
 
         // A removed replica stops by itself. Then only its last open shows that a leader has confirmed the removal.
-        let last = lock(&self.stored.last_opens).get(&group).map(|last| last.shared.clone());
+        let last = self.stored.last_opens.lock().get(&group).map(|last| last.shared.clone());
         let mut groups = self.inbox.0.groups();
         let replica = groups.get(group).cloned().or(last);
         if replica.as_ref().is_some_and(|replica| replica.may_be_deleted.load(Relaxed)) {
@@ -109,7 +108,7 @@ impl<S: HostStorage> Host<S> {
         let host = self.clone();
         self.inbox.spawn(async move || {
             let result = host.stop_and_erase(group, replica).await;
-            lock(&host.stored.deletions).remove(&group);
+            host.stored.deletions.lock().remove(&group);
             // This clone would keep the host running after the caller has had the result and has dropped its own.
             drop(host);
             sender.send_replace(Some(result));
@@ -128,7 +127,7 @@ impl<S: HostStorage> Host<S> {
             replica.workers.closed().await;
         }
 
-        let last = lock(&self.stored.last_opens).get(&group).cloned();
+        let last = self.stored.last_opens.lock().get(&group).cloned();
         let erase = move |storage: &S| {
             // The database goes first, so that a crash leaves no database without its group.
             if let Some(last) = last {
@@ -138,8 +137,8 @@ impl<S: HostStorage> Host<S> {
         };
         self.stored.with_storage(group, erase).await?;
 
-        lock(&self.stored.types).remove(&group);
-        lock(&self.stored.last_opens).remove(&group);
+        self.stored.types.lock().remove(&group);
+        self.stored.last_opens.lock().remove(&group);
         self.inbox.0.groups().finish_delete(group);
         info!("deleted group {group}");
         Ok(())
@@ -156,7 +155,7 @@ impl LastOpen {
         // A state in memory has nothing to clear.
         let Some(database) = machine.durable() else { return Ok(()) };
         // The application may have put other data at this path since the group has run.
-        if database.open()?.is_from(*lock(&self.shared.incarnation)) {
+        if database.open()?.is_from(*self.shared.incarnation.lock()) {
             database.clear()?;
         }
         database.flush()

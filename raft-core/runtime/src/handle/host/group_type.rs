@@ -16,12 +16,11 @@ use crate::error::ServerError;
 use crate::group::application::MachineFactory;
 use crate::inbox::Shared;
 use crate::storage::HostStorage;
-use crate::threads::lock;
 
 impl<S: HostStorage> StoredState<S> {
     /// Fails if the group has a stored type with another name. A group without a stored type accepts any.
     pub(super) fn check_type(&self, group: GroupId, name: &str) -> Result<(), ServerError> {
-        match lock(&self.types).get(&group).map(|text| text.strip_suffix(DATABASE_SUFFIX).unwrap_or(text)) {
+        match self.types.lock().get(&group).map(|text| text.strip_suffix(DATABASE_SUFFIX).unwrap_or(text)) {
             Some(stored) if stored != name => {
                 Err(ServerError::OtherType { group, stored: stored.into(), given: name.into() })
             }
@@ -31,7 +30,7 @@ impl<S: HostStorage> StoredState<S> {
 
     /// Whether the stored type of the group keeps its state in a database.
     pub(super) fn has_database(&self, group: GroupId) -> bool {
-        lock(&self.types).get(&group).is_some_and(|text| text.ends_with(DATABASE_SUFFIX))
+        self.types.lock().get(&group).is_some_and(|text| text.ends_with(DATABASE_SUFFIX))
     }
 
     /// Stores the type of an open group, unless it is already stored. A failure is only logged, because a group must
@@ -52,7 +51,7 @@ impl<S: HostStorage> StoredState<S> {
             if replica.is_stopping() {
                 return Ok(());
             }
-            let previous = lock(&stored.types).insert(group, text.clone());
+            let previous = stored.types.lock().insert(group, text.clone());
             if previous.as_ref() == Some(&text) {
                 return Ok(());
             }

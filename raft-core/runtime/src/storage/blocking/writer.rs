@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use raft_core::Bytes;
 use raft_core::error::StorageError;
 use raft_core::storage::WriteId;
@@ -20,7 +21,6 @@ use raft_core::storage::WriteId;
 use super::layout::Key;
 use super::{BackendChange, BlockingBackend};
 use crate::storage::StorageContext;
-use crate::threads::lock;
 
 /// The half that the storage calls. Only its drop waits for a commit.
 pub(super) struct Writer<B> {
@@ -145,7 +145,7 @@ impl<B> Drop for Writer<B> {
 impl<B: BlockingBackend> Committer<B> {
     /// Merges a write into the next commit, and schedules that unless a task exists.
     fn push(self: &Arc<Self>, mut write: QueuedWrite) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if let Some(mut earlier) = queue.merged.take() {
             earlier.changes.append(&mut write.changes);
             write.changes = earlier.changes;
@@ -167,7 +167,7 @@ impl<B: BlockingBackend> Committer<B> {
 
     /// The task on the pool: commits the queued writes, and reports the result.
     fn commit(self: &Arc<Self>) {
-        let Some(QueuedWrite { id, mut changes, layout }) = lock(&self.queue).merged.take() else { return };
+        let Some(QueuedWrite { id, mut changes, layout }) = self.queue.lock().merged.take() else { return };
         changes.push(layout);
 
         // A panic must become an error. Otherwise the server would wait for this write forever.
@@ -184,7 +184,7 @@ impl<B: BlockingBackend> Committer<B> {
 
         // Writes that have arrived meanwhile get a new task instead of a loop here, so that the tasks of other groups
         // run in between.
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         queue.is_scheduled = queue.merged.is_some();
         if queue.is_scheduled {
             self.schedule();

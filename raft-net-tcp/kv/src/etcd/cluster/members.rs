@@ -9,10 +9,11 @@
 //! 3. Its peer URL. That port never serves etcd clients, so the member fails their health checks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_core::status::{MemberStatus, Readiness};
 use raft_net_tcp::Client;
@@ -24,7 +25,7 @@ use tonic::Status;
 use super::ClusterView;
 use crate::etcd::Handler;
 use crate::etcd::messages::{Member, MemberListResponse};
-use crate::local::{Consistency, LocalError, lock};
+use crate::local::{Consistency, LocalError};
 use crate::monitor::is_learner;
 use crate::native::request::StoreRequest;
 
@@ -85,13 +86,13 @@ impl ClusterView {
     async fn inquire(&self, peers: &[Peer]) -> Vec<(NodeId, Vec<String>)> {
         let mut inquiry = self.inquiry.lock().await;
         if inquiry.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
-            lock(&inquiry.answers).retain(|_, urls| !urls.is_empty());
+            inquiry.answers.lock().retain(|_, urls| !urls.is_empty());
             let requests = peers.iter().map(|peer| self.ask(peer.clone(), &inquiry));
             // The requests continue after this wait, so that a later call has the URLs of a distant or busy member.
             drop(timeout(ASK_WAIT, join_all(requests)).await);
             inquiry.asked = Some(Instant::now());
         }
-        let mut answers = lock(&inquiry.answers);
+        let mut answers = inquiry.answers.lock();
         answers.retain(|peer, _| peers.contains(peer));
         answers.iter().map(|((id, _), urls)| (*id, urls.clone())).collect()
     }
@@ -104,7 +105,7 @@ impl ClusterView {
             if let Ok(response) = client.ask(id, &codec::encode(&StoreRequest::EtcdUrls)).await
                 && let Ok(urls) = codec::decode(&response)
             {
-                lock(&answers).insert((id, address), urls);
+                answers.lock().insert((id, address), urls);
             }
         })
     }

@@ -13,10 +13,9 @@
 //!   be renewing one lease after another through a pool of connections.
 
 use std::cell::Cell;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::local::lock;
+use parking_lot::Mutex;
 
 /// The schedule that all connections of a server share.
 #[derive(Default)]
@@ -50,7 +49,7 @@ impl RenewalSchedule {
 
     /// Returns the time of the batch that is still open, or begins a new batch. Returns `now` while holds are paused.
     fn next_batch(&self, now: Instant) -> Instant {
-        let mut batch = lock(&self.batch);
+        let mut batch = self.batch.lock();
         let at = match &mut *batch {
             Some(open) if open.at >= now => {
                 open.wasted = Duration::ZERO;
