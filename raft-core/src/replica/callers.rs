@@ -7,7 +7,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::mem::{replace, take};
+use core::mem::take;
 use core::time::Duration;
 
 use slab::Slab;
@@ -166,9 +166,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !over.is_empty() {
             self.cancel(|slot| over.binary_search(&slot).is_ok());
         }
-        while let Some(reply) = self.replies.pop_front() {
-            self.answer(reply);
-        }
+        self.answer_all();
 
         let Callers { slots, unconfirmed, refused, waiting, answers, .. } = &mut self.callers;
         let cancelled = |caller: Caller| caller.reply(Outcome::Refused(Refusal::Cancelled));
@@ -196,13 +194,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Ends all requests, because this server stops.
     pub(super) fn end_all_requests(&mut self) {
         self.callers.fail_snapshots(&Outcome::Refused(Refusal::Cancelled));
-        self.expire_requests(&|_| true);
-        // A stop check can't be cancelled.
+        self.answer_all();
+        // An obstacle that this server knows now isn't final, because the change may continue with another leader.
         for (_, slot) in &mut self.callers.slots {
-            if let Slot::Operator(caller) = replace(slot, Slot::Gone) {
+            if let Slot::Operator(caller) = slot {
                 self.callers.answers.push_back(caller.reply(Outcome::Unknown));
+                *slot = Slot::Gone;
             }
         }
+        self.expire_requests(&|_| true);
     }
 
     /// Returns the next reply for a caller.
@@ -220,6 +220,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn time_without_progress(&self) -> Duration {
         self.uptime.saturating_sub(self.callers.last_progress.unwrap_or(self.uptime))
+    }
+
+    fn answer_all(&mut self) {
+        while let Some(reply) = self.replies.pop_front() {
+            self.answer(reply);
+        }
     }
 
     /// Frees the slot of a reply, and passes the outcome to its callers.

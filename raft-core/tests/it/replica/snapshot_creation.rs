@@ -483,7 +483,9 @@ fn p9_a_task_drops_the_state_of_a_cancelled_snapshot() {
     let mut server = server_with_state(b"abcdefg", 3);
     add_server_2(&mut server);
     server.create_snapshot();
-    poll_and_apply(&mut server);
+    server.poll();
+    // This only freezes the state. The task that writes it isn't taken before the other snapshot arrives.
+    assert!(server.run_next_task());
     let state = Arc::downgrade(&server.machine().unwrap().state);
     receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();

@@ -5,7 +5,7 @@ use raft_core::error::Refusal;
 use raft_core::replica::StopStep::{Connections, Digest, Disk, Done, Requests, Transfer};
 use raft_core::replica::{Clients, Input, Outcome, StopKind};
 
-use crate::support::servers::Servers;
+use crate::support::servers::{Servers, add};
 
 fn run_until_stopped(servers: &mut Servers, id: u32) {
     servers.run_until(|servers| servers[id].stop_steps.last() == Some(&Done));
@@ -61,4 +61,14 @@ fn a_stop_without_a_leader_answers_every_request() {
         [write, check].map(|it| &servers.outcomes[&it]),
         [&Outcome::Refused(Refusal::Cancelled), &Outcome::Unknown]
     );
+}
+
+#[test]
+fn a_stop_leaves_the_outcome_of_a_blocked_change_open() {
+    let mut servers = Servers::plain(3);
+    let request = servers.request(1, add(4));
+    servers.run(40);
+    servers[1].accept(Input::Stop(StopKind::Planned));
+    run_until_stopped(&mut servers, 1);
+    assert_eq!(servers.outcomes[&request], Outcome::Unknown);
 }
