@@ -2,7 +2,7 @@
 //!
 //! A server that stopped at once would leave its clients without the results of accepted requests (fault K3). So each
 //! connection holds a guard, which is a receiver of a watch channel. A shutdown sends `true` on that channel, and keeps
-//! serving until all receivers are dropped (`group/run/shutdown.rs`).
+//! serving until all receivers are dropped (`StopStep::Connections`).
 
 use tokio::sync::watch;
 
