@@ -432,6 +432,8 @@ fn all_code_in_the_guide_is_compiled() {
     let sources = [
         include_str!("guide.rs"),
         include_str!("guide/faq.rs"),
+        include_str!("../grpc/src/glue.rs"),
+        include_str!("../grpc/src/main.rs"),
         include_str!("../http_transport.rs"),
         include_str!("../job_queue.rs"),
         include_str!("../sqlite.rs"),

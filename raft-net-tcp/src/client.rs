@@ -143,7 +143,8 @@ impl Client {
     /// addresses may have it. All requests work through such an address, and the client needs no other one.
     pub const ANY_SERVER: NodeId = NodeId(0);
 
-    /// Creates a client of these servers, whose addresses are `HOST:PORT`. It learns further members from them.
+    /// Creates a client of these servers, whose addresses are `HOST:PORT` unless it has
+    /// [streams](ClientOptions::streams). It learns further members from them.
     pub fn new(servers: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>, options: ClientOptions) -> Self {
         // With the certificate of a client, the servers accept only the id in it.
         let client = match (options.id, options.tls.as_ref().map(Tls::owner)) {
@@ -151,8 +152,8 @@ impl Client {
             _ => rand::random::<u32>().into(),
         };
         let cluster = ClusterId::from_name(&options.cluster).0;
-        let tls = options.tls.clone();
-        let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls };
+        let (tls, streams) = (options.tls.clone(), options.streams.clone());
+        let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls, streams };
 
         let (without_id, with_id): (Vec<_>, Vec<_>) = servers
             .into_iter()

@@ -47,6 +47,7 @@
 //! * [`host`] runs many independent Raft groups of this kind, which share one port and one directory.
 //! * [`Tcp`] and [`BlockFiles`] are the transport and the storage that both functions use. With [`Raft::builder`], you
 //!   can combine either one with a storage or transport of your own.
+//! * [`Streams`] runs servers and clients on your service's own connections, so that they need no port of their own.
 //! * [`Monitor`] answers health probes and serves metrics from inside your own HTTP server.
 //! * [`RaftClient`] lets another process write and read. [`Client`] sends encoded requests and administers a cluster.
 //!
@@ -88,6 +89,7 @@ mod link;
 mod monitor;
 mod options;
 mod server;
+mod streams;
 mod system;
 mod time;
 mod tls;
@@ -110,6 +112,7 @@ pub use raft_runtime::{
 };
 pub use raft_typed::codec;
 pub use server::{Tcp, TcpOptions};
+pub use streams::{OtherSide, Streams};
 pub use tls::Tls;
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::{ServerDetails, ServerStatus};

@@ -1,8 +1,8 @@
 //! The TCP side of a server: a [`HostTransport`] to the other servers, and the service for remote clients.
 //!
 //! A *host* runs the Raft groups of one server, and all of them share one port. This file opens that port, and has the
-//! state that all connections share. `listener.rs` accepts a connection, and `incoming.rs` decides who serves it. The
-//! host's event loop calls `transport.rs`.
+//! state that all connections share. `listener.rs` or the service (`streams.rs`) accepts a connection, and `incoming.rs`
+//! decides who serves it. The host's event loop calls `transport.rs`.
 //!
 //! ```text
 //!   incoming.rs ── handshake ──┬── a server ──> dialing.rs: one task reads ──> HostInbox::receive
@@ -46,6 +46,7 @@ mod changes;
 mod clients;
 mod connection;
 mod dialing;
+mod handshakes;
 mod incoming;
 mod listener;
 mod open_connections;
@@ -63,6 +64,8 @@ mod tunnel;
 
 pub use accepted_socket::AcceptedSocket;
 pub use anonymous::AnonymousConnections;
+use handshakes::Handshakes;
+use incoming::Source;
 use listener::{Listener, discard};
 pub use open_connections::{ConnectionPlace, OpenConnections};
 pub use options::{ConnectionLimits, TcpOptions};
@@ -173,21 +176,25 @@ impl Tcp {
 
     fn open_port(&self, host: HostInbox) -> Result<TcpTransport, Cause> {
         let options = host.options();
-        let listener = Listener::bind(self.0.options.listen_address(options)?, self.limits())?;
-        let address = *self.0.address.get_or_init(|| listener.address);
+        let address = self.0.options.listen_address(options)?;
+        let source = match (address, &self.0.options.streams) {
+            (None, Some(streams)) => Source::Streams(streams.listen()?),
+            (address, _) => {
+                let listener = Listener::bind(address.ok_or(TcpError::NoAddress { id: options.id })?)?;
+                let address = *self.0.address.get_or_init(|| listener.address);
+                host.set_address_check(|address| port_of(address).map(drop).map_err(|error| error.to_string()));
+                spawn_local(log_address(address, host.groups()));
+                Source::Port(listener)
+            }
+        };
         let cluster = ClusterId::from_name(&options.cluster).0;
         let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
-        host.set_address_check(|address| port_of(address).map(drop).map_err(|error| error.to_string()));
-        certificate_check::install(&host, self.0.options.tls.clone(), &policy);
-        let endpoint = Endpoint { tcp: self.0.clone(), host, policy };
-
-        let groups = endpoint.host.groups();
-        let transport = TcpTransport::start(endpoint, listener);
-        spawn_local(log_address(address, groups));
-        Ok(transport)
+        certificate_check::install(&host, &self.0.options, &policy);
+        Ok(TcpTransport::start(Endpoint { tcp: self.0.clone(), host, policy }, source))
     }
 
-    /// Returns the address on which the server listens, once it is [open](Self::open).
+    /// Returns the address on which the server listens, once it is [open](Self::open). It has none if it runs on
+    /// [streams](TcpOptions::streams).
     #[must_use]
     pub fn local_address(&self) -> Option<SocketAddr> {
         self.0.address.get().copied()
@@ -224,7 +231,7 @@ impl Tcp {
         let needs_password = self.0.options.port_needs_password(address)?;
         let mut limits = self.limits();
         limits.handshakes_max = limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
-        let listener = Listener::bind(address, limits)?;
+        let listener = Listener::bind(address)?;
 
         if needs_password {
             info!(
@@ -241,7 +248,8 @@ impl Tcp {
         inbox.spawn(async move || {
             let authenticate = Arc::new(authenticate);
             let shared = tcp.clone();
-            let accepting = listener.accept(&host, tcp.thread_counts(&host), move |socket, thread| {
+            let handshakes = Handshakes::new(&host, tcp.thread_counts(&host), limits);
+            let accepting = listener.accept(handshakes, move |socket, thread| {
                 let tcp = shared.clone();
                 let authenticate = authenticate.clone();
                 async move {

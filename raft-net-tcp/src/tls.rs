@@ -1,8 +1,7 @@
 //! Secures connections with TLS 1.3 and a certificate on both sides, or leaves them plain if no certificate is set.
 //!
-//! Servers and clients pass each new TCP connection to `accept` or `connect`, and use the resulting `Socket` in the
-//! same way in both cases. Without the feature `tls`, the types of certificates have no values, so the callers need no
-//! `cfg`.
+//! Servers and clients use a `Socket` in the same way with and without TLS. Without the feature `tls`, the types of
+//! certificates have no values, so the callers need no `cfg`.
 //!
 //! A certificate states in a DNS name who its owner is, and so what the owner may do:
 //!
@@ -76,16 +75,22 @@ pub enum PortSecurity {
     Plain,
 }
 
-/// A connection with or without TLS, which may run inside a tunnel.
+/// A connection with or without TLS, which may run inside a tunnel or on a stream of the service.
 pub(crate) type Socket = Box<dyn Stream>;
 
 /// A socket, and the common name in the verified certificate of the other side.
 type NamedSocket = (Socket, Option<String>);
 
 /// The abilities of a [`Socket`]. `Any` lets [`move_to_this_thread`] find the TCP connection in it.
-pub(crate) trait Stream: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
+pub(crate) trait Stream: Any + AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<T: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Stream for T {}
+impl<T: Any + AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
+
+impl fmt::Debug for dyn Stream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Socket")
+    }
+}
 
 /// The verified certificate of the other side.
 #[derive(Clone, Copy, Debug)]
@@ -169,15 +174,6 @@ fn date(seconds: u64) -> impl fmt::Display {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
-/// Runs the server's side of TLS on a connection to its own port, if `tls` is set. With TLS, also returns the other
-/// side's certificate.
-pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(Socket, Option<PeerCertificate>)> {
-    match tls {
-        None => Ok((Box::new(socket), None)),
-        Some(tls) => tls.accept(socket).await.map(|(socket, peer)| (socket, Some(peer))),
-    }
-}
-
 /// Runs the server's side of TLS on a connection to a further port, as `security` demands. `inherited` is the
 /// certificate of the server's own port, and `protocols` are the names to offer by ALPN.
 pub(crate) async fn accept_on_port(
@@ -209,7 +205,7 @@ pub(crate) fn move_to_this_thread(socket: &mut Socket) {
 fn tcp_stream(socket: &mut dyn Any) -> Option<&mut TcpStream> {
     #[cfg(feature = "tls")]
     if !socket.is::<TcpStream>() {
-        return socket.downcast_mut::<tokio_rustls::server::TlsStream<TcpStream>>().map(|stream| stream.get_mut().0);
+        return tcp_stream(&mut **socket.downcast_mut::<tokio_rustls::server::TlsStream<Socket>>()?.get_mut().0);
     }
     socket.downcast_mut()
 }
@@ -218,12 +214,12 @@ fn tcp_stream(socket: &mut dyn Any) -> Option<&mut TcpStream> {
 /// certificate of `server`, or that of any server for `None`.
 pub(crate) async fn connect(
     tls: Option<&Tls>,
-    socket: impl Stream + 'static,
+    socket: Socket,
     address: &str,
     server: Option<NodeId>,
 ) -> io::Result<Socket> {
     match tls {
-        None => Ok(Box::new(socket)),
+        None => Ok(socket),
         Some(tls) => tls.connect(socket, address, server).await,
     }
 }
@@ -272,11 +268,11 @@ impl Tls {
         match *self {}
     }
 
-    async fn accept(&self, _: TcpStream) -> io::Result<(Socket, PeerCertificate)> {
+    pub(crate) async fn accept(&self, _: Socket) -> io::Result<(Socket, PeerCertificate)> {
         match *self {}
     }
 
-    async fn connect(&self, _: impl Stream, _: &str, _: Option<NodeId>) -> io::Result<Socket> {
+    async fn connect(&self, _: Socket, _: &str, _: Option<NodeId>) -> io::Result<Socket> {
         match *self {}
     }
 }

@@ -178,7 +178,8 @@ async fn a_paused_leader_serves_no_stale_read_when_it_resumes() {
 /// Opens a connection to one server. Unlike a client, it never turns to another one.
 async fn connect(cluster: &Cluster, id: u16) -> ClientConnection {
     let cluster_id = ClusterId::from_name("example").0;
-    let identity = Identity { cluster: cluster_id, group: GroupId(0), client: 2, role: Role::Client, tls: None };
+    let identity =
+        Identity { cluster: cluster_id, group: GroupId(0), client: 2, role: Role::Client, tls: None, streams: None };
     let address = format!("127.0.0.1:{}", cluster.base_port + id);
     ClientConnection::connect(&address, None, &identity, DEADLINE).await.unwrap()
 }

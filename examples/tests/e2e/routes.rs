@@ -118,14 +118,28 @@ fn n12_transfers_that_outlast_the_timeout_of_a_client_complete_and_are_not_repea
     std::thread::scope(|scope| ["get 1", "scan", &backup].map(|script| drop(scope.spawn(move || run(script)))));
 }
 
+/// A handshake outlasts the head start, so both servers dial. The connection that one gives up still reaches the other.
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
+fn n13_two_servers_that_dial_each_other_through_a_tunnel_stay_connected() {
+    let cluster = Cluster::new(2);
+    let link = Proxy::with_round_trip(Duration::from_millis(400)).like_a_tunnel();
+    let [first, second] = [1, 2].map(|id| format!("--peers={id}={}", link.forward(ports(&cluster, [id]))));
+    let own = |id| format!("--peers={id}=127.0.0.1:{}", cluster.base_port + id);
+    let start = |(id, other)| {
+        Process::start(cluster.server_command(id).arg(own(id)).arg(other).arg("--election-timeout-ms=2000"))
+    };
+    let servers = [(1, &second), (2, &first)].map(start);
+    wait_until("a leader", || servers.iter().any(|server| server.log_line_count("leader of term") > 0));
+    assert!(servers.iter().all(|server| server.log_line_count("is disconnected") <= 1));
+}
+
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     let mut cluster = Cluster::new(2);
     cluster.create_certificates(0);
-    // Both handshakes start at once, so one server has to give up its own. Left to chance, they could start half a
-    // round trip apart, which costs a reconnection (see `wait_until_superseded`).
-    let link = Proxy::with_round_trip(Duration::from_millis(800)).starting_together(2);
+    let link = Proxy::with_round_trip(Duration::from_millis(800));
     let [first, second] = [1, 2].map(|id| format!("--peers={id}={}", link.forward(ports(&cluster, [id]))));
     let own = |id| format!("--peers={id}=127.0.0.1:{}", cluster.base_port + id);
     let start = |(id, other)| Process::start(cluster.server_command(id).arg(own(id)).arg(other));
@@ -133,7 +147,6 @@ fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     servers.iter().for_each(|server| server.wait_for_log("is connected"));
     let status = cluster.client(1, &[&first, &second, "status"]).lines().remove(0);
     assert!(status["result"].as_array().unwrap().iter().all(|server| server["role"].is_string()), "{status}");
-    assert_eq!(servers[0].log_line_count("is disconnected"), 0);
 
     // At this distance, the default election timeout is too short to keep a leader.
     wait_until("the round trip among the problems", || {

@@ -57,8 +57,14 @@ fn n9_a_certificate_decides_who_may_do_what() {
     ] {
         let address = address(&cluster);
         let tls = owner.map(|owner| tls(&cluster, owner));
-        let identity =
-            Identity { cluster: ClusterId::from_name("example").0, group: GroupId(0), client: id, role, tls };
+        let identity = Identity {
+            cluster: ClusterId::from_name("example").0,
+            group: GroupId(0),
+            client: id,
+            role,
+            tls,
+            streams: None,
+        };
         let connecting = ClientConnection::connect(&address, Some(NodeId(1)), &identity, Duration::from_secs(10));
         let error = runtime.block_on(connecting).unwrap_err().to_string();
         assert!(error.contains(reason), "{owner:?} as {id} {role:?}: {error}");
@@ -149,4 +155,34 @@ fn a_server_refuses_the_certificate_of_another_one() {
     cluster.create_certificates(0);
     let output = run_program(cluster.server_command(1).arg(cluster.tls_option("server-2")), "");
     assert!(!output.status.success() && output.stderr.contains("belongs to server 2"), "{}", output.stderr);
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn n9_inside_a_stream_the_certificate_decides_whatever_the_service_says() {
+    use raft_net_tcp::{Options, OtherSide, Streams};
+    use tokio::net::{UnixListener, UnixStream};
+
+    let mut cluster = Cluster::new(1);
+    cluster.create_certificates(1);
+    let path = cluster.dir.path().join("socket").display().to_string();
+    let streams = Streams::new(async |path, _| Ok((UnixStream::connect(path).await?, OtherSide::Unverified)));
+    let listener = UnixListener::bind(&path).unwrap();
+    let mut options = Options::new(1, [(1, &path)], cluster.dir.path().join("embedded"));
+    (options.tcp.streams, options.tcp.tls) = (Some(streams.clone()), Some(tls(&cluster, "server-1")));
+    let _raft = raft_net_tcp::start(options, raft_net_tcp::Raw(raft_kv::KvMachine::default())).await.unwrap();
+    let accepting = streams.clone();
+    tokio::spawn(async move {
+        loop {
+            accepting.accept(listener.accept().await.unwrap().0, OtherSide::Trusted, None).unwrap();
+        }
+    });
+
+    for (owner, is_admitted) in [(Some("operator"), true), (Some("client-1"), false), (None, false)] {
+        let (tls, streams) = (owner.map(|owner| tls(&cluster, owner)), Some(streams.clone()));
+        let cluster = ClusterId::from_name("raft").0;
+        let identity = Identity { cluster, group: GroupId(0), client: 1, role: Role::Admin, tls, streams };
+        let connected = ClientConnection::connect(&path, None, &identity, Duration::from_secs(60)).await;
+        assert_eq!(connected.is_ok(), is_admitted, "{owner:?}: {connected:?}");
+    }
 }

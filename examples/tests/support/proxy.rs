@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Barrier, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Default)]
 pub struct Proxy {
     round_trip: Duration,
-    start: Option<Arc<Barrier>>,
+    connect_time: Duration,
     kbit_per_second: Arc<AtomicUsize>,
     bytes: Arc<AtomicUsize>,
 }
@@ -21,9 +21,9 @@ impl Proxy {
         Self { round_trip, ..Self::default() }
     }
 
-    /// Forwards nothing until this many of its addresses have a connection, so that those all start at the same time.
-    pub fn starting_together(self, addresses: usize) -> Self {
-        Self { start: Some(Arc::new(Barrier::new(addresses))), ..self }
+    /// Like a sidecar, it accepts a connection at once, but needs a round trip to reach the other side.
+    pub fn like_a_tunnel(self) -> Self {
+        Self { connect_time: self.round_trip, ..self }
     }
 
     /// Forwards each new connection to the next of these ports. Returns its own address, whose host is in no certificate.
@@ -31,15 +31,16 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.2:0").unwrap();
         let ports = Vec::from_iter(ports);
         let address = listener.local_addr().unwrap().to_string();
-        let mut proxy = self.clone();
+        let proxy = self.clone();
         spawn(move || {
-            for (near, port) in listener.incoming().flatten().zip(ports.iter().cycle()) {
-                if let Some(start) = proxy.start.take() {
-                    start.wait();
-                }
-                let Ok(far) = TcpStream::connect(("127.0.0.1", *port)) else { continue };
-                proxy.copy(near.try_clone().unwrap(), far.try_clone().unwrap());
-                proxy.copy(far, near);
+            for (near, &port) in listener.incoming().flatten().zip(ports.iter().cycle()) {
+                let proxy = proxy.clone();
+                spawn(move || {
+                    sleep(proxy.connect_time);
+                    let Ok(far) = TcpStream::connect(("127.0.0.1", port)) else { return };
+                    proxy.copy(near.try_clone().unwrap(), far.try_clone().unwrap());
+                    proxy.copy(far, near);
+                });
             }
         });
         address

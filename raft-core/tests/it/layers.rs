@@ -21,8 +21,8 @@ fn the_runtime_has_layers() {
 
 #[test]
 fn the_network_crate_has_layers() {
-    let lower = ["system", "identity", "link", "error", "time", "buffer_budget", "address", "tls", "wire"];
-    let higher = ["client", "server", "files", "options", "monitor", "internals"];
+    let lower = ["system", "identity", "link", "error", "time", "buffer_budget", "address", "tls", "streams"];
+    let higher = ["wire", "client", "server", "files", "options", "monitor", "internals"];
     check("../../raft-net-tcp/src", &[&lower[..], &higher].concat());
 }
 

@@ -19,6 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
+use crate::streams::Streams;
 use crate::tls::{Socket, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 use crate::wire::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};
@@ -82,6 +83,8 @@ pub struct Identity {
     pub role: Role,
     /// The certificate.
     pub tls: Option<Tls>,
+    /// The service's connections, if it uses those instead of TCP.
+    pub streams: Option<Streams>,
 }
 
 /// Why a connection has failed. Requests without a response may have taken effect.
@@ -109,7 +112,7 @@ impl ClientConnection {
         identity: &Identity,
         deadline: Duration,
     ) -> Result<Self, HandshakeError> {
-        let connecting = handshake::connect(address, server, identity.tls.as_ref(), identity.hello(server));
+        let connecting = identity.connect(address, server, identity.hello(server));
         Ok(Self::new(timeout(deadline, connecting).await.unwrap_or(Err(HandshakeError::Deadline))?, false))
     }
 
@@ -118,7 +121,7 @@ impl ClientConnection {
     ///
     /// There are two handshakes: the first asks the gateway for the tunnel, and the second runs inside it with
     /// `server`.
-    pub(crate) async fn connect_through(
+    pub async fn connect_through(
         address: &str,
         gateway: Option<NodeId>,
         server: NodeId,
@@ -129,7 +132,7 @@ impl ClientConnection {
         let mut outer = Hello { role: Role::Tunnel(server), ..identity.hello(gateway) };
         let mut inner = identity.hello(Some(server));
         loop {
-            let tunnel = handshake::connect(address, gateway, tls, outer).await?;
+            let tunnel = identity.connect(address, gateway, outer).await?;
             on_tunnel();
             inner.process = tunnel.server.0.into();
             match handshake::establish(tunnel.socket, address, Some(server), tls, inner).await {
@@ -271,6 +274,15 @@ impl ConnectionInfo {
 }
 
 impl Identity {
+    async fn connect(
+        &self,
+        address: &str,
+        server: Option<NodeId>,
+        hello: Hello,
+    ) -> Result<ServerConnection, HandshakeError> {
+        handshake::connect(address, server, self.tls.as_ref(), self.streams.as_ref(), hello).await
+    }
+
     /// Returns the first frame of a handshake with `server`, or with any server.
     fn hello(&self, server: Option<NodeId>) -> Hello {
         let receiver = server.map(|id| u64::from(id.0));
@@ -334,7 +346,14 @@ mod tests {
                     }
                 }
             };
-            let identity = Identity { cluster: [7; 16], group: GroupId(0), client: 9, role: Role::Client, tls: None };
+            let identity = Identity {
+                cluster: [7; 16],
+                group: GroupId(0),
+                client: 9,
+                role: Role::Client,
+                tls: None,
+                streams: None,
+            };
             let client = async {
                 let connected = ClientConnection::connect_through(&address, None, NodeId(2), &identity, || {}).await;
                 assert_eq!(connected.unwrap().receive().await.unwrap(), expected);

@@ -170,7 +170,9 @@ impl Client {
     /// enough.
     async fn check_new_address(&mut self, id: NodeId, address: &str, member: NodeId) -> Result<(), ClientError> {
         let failed = |reason: String| ClientError::WrongAddress { id, address: address.into(), reason };
-        port_of(address).map_err(|error| failed(error.to_string()))?;
+        if self.identity.streams.is_none() {
+            port_of(address).map_err(|error| failed(error.to_string()))?;
+        }
 
         let identity = self.identity.clone();
         let deadline = self.options.deadline;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raft_core::GroupId;
 
+use crate::streams::Streams;
 use crate::tls::Tls;
 
 /// Options of a client. Begin with `ClientOptions::default()`, and set the fields that you need.
@@ -21,6 +22,8 @@ pub struct ClientOptions {
     pub id: Option<u64>,
     /// Encrypts and authenticates the connections.
     pub tls: Option<Tls>,
+    /// Opens the connections in place of TCP. If the service verifies this client's id, set [`id`](Self::id) to it.
+    pub streams: Option<Streams>,
     /// Time limit of a request, including all retries. The time in which a large request or response is transferred
     /// does not count. A change of the cluster waits up to half of `attempt_max` longer for the reason of its timeout.
     /// Default: 5 s.
@@ -34,6 +37,6 @@ impl Default for ClientOptions {
     fn default() -> Self {
         let deadline = Duration::from_secs(5);
         let attempt_max = Duration::from_secs(1);
-        Self { cluster: "raft".into(), group: GroupId(0), id: None, tls: None, deadline, attempt_max }
+        Self { cluster: "raft".into(), group: GroupId(0), id: None, tls: None, streams: None, deadline, attempt_max }
     }
 }

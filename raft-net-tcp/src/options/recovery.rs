@@ -1,7 +1,7 @@
 //! Replaces a cluster that is lost, by a forced recovery, a restore or an import.
 //!
 //! `raft-runtime` does that work, but cannot reach the other servers. If those still ran, two clusters would accept
-//! writes. So each operation here first checks over TCP that they are stopped.
+//! writes. So each operation here first checks that they are stopped.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -113,7 +113,11 @@ impl Options {
             members.iter().chain(recorded).map(|(id, address)| (*id, address.as_str())).collect();
 
         for (id, address) in servers.into_iter().filter(|(id, _)| id != this) {
-            match probe(address).await {
+            let reached = match &self.tcp.streams {
+                Some(streams) => streams.open(address, Some(id)).await.map(drop),
+                None => probe(address).await,
+            };
+            match reached {
                 Ok(()) => return Err(TcpError::OtherServerRuns { id, address: address.into() }),
                 // Only a refused connection shows that a server is stopped: its machine runs, and nothing listens on
                 // the port. After any other error, it may run behind a broken network.

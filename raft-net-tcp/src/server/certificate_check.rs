@@ -11,12 +11,14 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_runtime::{HostInbox, Inbox};
 
+use super::TcpOptions;
 use crate::client::connection::{ClientConnection, Identity};
 use crate::tls::{DateError, Tls};
 use crate::wire::handshake::{HandshakeError, HandshakePolicy, Role};
 
 /// Makes each check whether a server of `host` may be stopped fail while a certificate is in the way.
-pub(super) fn install(host: &HostInbox, tls: Option<Tls>, policy: &HandshakePolicy) {
+pub(super) fn install(host: &HostInbox, options: &TcpOptions, policy: &HandshakePolicy) {
+    let TcpOptions { tls, streams, .. } = options.clone();
     if tls.is_none() {
         return;
     }
@@ -30,7 +32,8 @@ pub(super) fn install(host: &HostInbox, tls: Option<Tls>, policy: &HandshakePoli
         let options = inbox.options();
         let client = options.id.0.into();
         // Anyone may cause these connections with a probe, so they must not use the few places of operators.
-        let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls: tls.clone() };
+        let (tls, streams) = (tls.clone(), streams.clone());
+        let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls, streams };
         check_others(inbox, stopped, identity)
     });
 }

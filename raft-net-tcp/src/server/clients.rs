@@ -11,7 +11,6 @@
 //! request is slow but makes progress.
 
 use std::future::{Future as _, poll_fn};
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
@@ -30,6 +29,7 @@ use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Sleep, sleep};
 
 use super::connection::{AfterFlush, OpenConnection};
+use super::handshakes::Remote;
 use super::open_connections::{ConnectionPlace, Order};
 use super::output::SendQueue;
 use super::pending_request::{PendingRequest, RequestSummary};
@@ -110,7 +110,7 @@ impl GroupEndpoint {
     pub(super) fn serve_client(
         &self,
         client: ClientIdentity,
-        address: SocketAddr,
+        address: Remote,
         place: ConnectionPlace,
         thread: ThreadPlace,
         socket: Socket,

@@ -5,13 +5,16 @@
 //! then gets a `read` task.
 //!
 //! Both servers may dial, but one connection per lane is enough. So the server with the higher id dials first. The
-//! other one dials only if that takes too long, because the first may not know its address yet.
+//! other one dials only if that takes too long, because the first may not know its address yet. If both do, they keep
+//! the connection that the higher id has dialed (fault N13): that server refuses the other's, and the other gives its
+//! own up, whichever handshake ends first.
 //!
 //! An id does not identify a process: after a server is replaced, its old machine may still run and dial with the same
 //! id. So a server that has only accepted a connection *probes* the address of that id: it makes a handshake only to
 //! learn which process is there. If that is another process, it connects to that one too (fault M10).
 
 use std::io::ErrorKind;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use raft_core::config::PeerAddress;
@@ -21,14 +24,14 @@ use raft_runtime::Inbox;
 use raft_typed::codec;
 use tokio::io::{AsyncReadExt, ReadHalf, split};
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::backlog::Backlog;
 use super::connection::OpenConnection;
 use super::output::SendQueue;
-use super::peers::{PeerConnection, ProcessId};
-use super::{Endpoint, discard, malformed};
+use super::peers::{Dialer, PeerConnection, ProcessId};
+use super::{Endpoint, TcpOptions, discard, malformed};
 use crate::address::refresh;
 use crate::link::Link;
 use crate::time::Backoff;
@@ -54,16 +57,27 @@ impl Endpoint {
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
         let mut logged_reason = None;
         let mut was_port_closed = false;
+        let mut head_start = HEAD_START;
+        let mut longer_head_starts = Backoff::new(HEAD_START.saturating_mul(4), HEAD_START_MAX);
         loop {
-            let needed = self.wait_until_needed(&target).await;
-            // A server that starts dials at once, and two connections at the same time would replace each other. So its
-            // head start begins only when a probe has found it running.
+            let needed = self.wait_until_needed(&target, head_start).await;
+            // A server that starts dials at once, and its connection would replace ours. So its head start begins only
+            // when a probe has found it running.
             let awaits_start = was_port_closed && needed == Role::Server && self.peer_dials_first(&target);
             let role = if awaits_start { Role::Probe } else { needed };
-            let attempt = tokio::select! {
-                attempt = self.connect_as(&target, role) => attempt,
-                () = self.wait_until_superseded(&target, needed) => continue,
+            let Some(attempt) = self.connect_unless_superseded(&target, needed, role).await else {
+                // The head start was too short for this link. A server of protocol 28 doesn't break the tie, so the two
+                // only stay connected once it's long enough.
+                if role != Role::Probe {
+                    head_start = longer_head_starts.pause();
+                }
+                continue;
             };
+            // The other server is down, or hasn't dialed. A probe's success shows neither.
+            if attempt.is_err() || role != Role::Probe {
+                head_start = HEAD_START;
+                longer_head_starts.reset();
+            }
             was_port_closed = attempt.as_ref().is_err_and(HandshakeError::is_port_closed);
 
             match attempt {
@@ -74,6 +88,8 @@ impl Endpoint {
                 }
                 // The task of the main lane reports why the server is unreachable. That lane can carry all messages.
                 Err(_) if lane == Lane::Control => {}
+                // The other server will soon notice that its connection has ended.
+                Err(HandshakeError::Refused(HandshakeRefusal::AlreadyConnected)) => {}
                 Err(error) => self.report_failure(&target, &error, &mut logged_reason),
             }
             sleep(backoff.pause()).await;
@@ -108,16 +124,19 @@ impl Endpoint {
     /// Returns the process at the address. Fails while the name server does, because the previous IP addresses may be
     /// those of an old machine.
     async fn probe_after_lookup(&self, target: &Target) -> Result<u64, HandshakeError> {
-        refresh(&target.address.address).await?;
+        // The service resolves the address for each of its streams.
+        if self.tcp.options.streams.is_none() {
+            refresh(&target.address.address).await?;
+        }
         Ok(self.connect_as(target, Role::Probe).await?.process)
     }
 
     /// Waits until this server should dial, and returns the role for its hello.
-    async fn wait_until_needed(&self, target: &Target) -> Role {
+    async fn wait_until_needed(&self, target: &Target, head_start: Duration) -> Role {
         loop {
             // Let the other server dial first. A probe need not wait, because it replaces no connection.
             if self.peer_dials_first(target) && self.needed_role(target).is_some_and(|role| role != Role::Probe) {
-                sleep(HEAD_START).await;
+                sleep(head_start).await;
             }
             // Check again: the other server may have connected during the pause.
             match self.needed_role(target) {
@@ -127,18 +146,24 @@ impl Endpoint {
         }
     }
 
-    /// Completes when an attempt in this role should be abandoned, usually because the other server has connected.
-    ///
-    /// On a slow link, both servers may be in a handshake at once. A new connection replaces the old one, so if both
-    /// completed, each server could keep the connection that the other one closes (fault N13). Therefore the server
-    /// with the lower id gives up. On the other server, this function never completes.
-    ///
-    /// It can still give up too late, if the two attempts start almost exactly half a round trip apart. Both
-    /// connections then close, and the servers dial again.
-    async fn wait_until_superseded(&self, target: &Target, role: Role) {
-        let never_gives_up = target.peer < self.policy.this;
-        while never_gives_up || self.needed_role(target) == Some(role) {
-            sleep(REDIAL_MIN).await;
+    /// Dials in this `role`. The server with the lower id gives up once it no longer has the `needed` one, usually
+    /// because the other server has connected.
+    async fn connect_unless_superseded(
+        &self,
+        target: &Target,
+        needed: Role,
+        role: Role,
+    ) -> Option<Result<ServerConnection, HandshakeError>> {
+        let is_superseded = || self.peer_dials_first(target) && self.needed_role(target) != Some(needed);
+        let mut attempt = pin!(self.connect_as(target, role));
+        loop {
+            let ended = timeout(REDIAL_MIN, &mut attempt).await.ok();
+            if is_superseded() {
+                return None;
+            }
+            if ended.is_some() {
+                return ended;
+            }
         }
     }
 
@@ -158,7 +183,8 @@ impl Endpoint {
         let receiver = Some(u64::from(target.peer.0));
         // Servers always name group 0, because all groups share their connections.
         let hello = Hello { version: PROTOCOL_VERSION, cluster, sender, receiver, role, group: GroupId(0), process };
-        handshake::connect(&target.address.address, Some(target.peer), self.tcp.options.tls.as_ref(), hello).await
+        let TcpOptions { tls, streams, .. } = &self.tcp.options;
+        handshake::connect(&target.address.address, Some(target.peer), tls.as_ref(), streams.as_ref(), hello).await
     }
 
     /// Records which process has responded at the address, and serves the connection. Returns when that ends, or
@@ -169,13 +195,13 @@ impl Endpoint {
 
         // A probe is complete with its handshake.
         if role != Role::Probe {
-            let reader = self.serve_peer(target.lane, connection);
+            let reader = self.serve_peer(target.lane, connection, Dialer::This);
             tokio::select! {
                 // The task is aborted if its connection is replaced or times out, so an error is normal here.
                 _ = reader => {}
                 // A check has found another process at the address. The old one may be a member of other groups, so its
                 // connection stays open.
-                _ = self.wait_until_needed(target) => {}
+                _ = self.wait_until_needed(target, HEAD_START) => {}
             }
         }
     }
@@ -198,7 +224,7 @@ impl Endpoint {
 
     /// Starts to use a dialed or accepted connection after its handshake: gives its sending half to `Peers`, and spawns
     /// a task that reads from it. Returns that task.
-    pub(super) fn serve_peer(&self, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
+    pub(super) fn serve_peer(&self, lane: Lane, connection: ServerConnection, dialer: Dialer) -> JoinHandle<()> {
         let ServerConnection { socket, mut frames, server, process, .. } = connection;
         let peer = ProcessId { server, number: process };
         frames.set_length_max(PEER_FRAME_BYTES_MAX);
@@ -210,6 +236,7 @@ impl Endpoint {
             open: OpenConnection::new(writing, queue, Instant::now()),
             backlog: Backlog::new(2 * PEER_QUEUE_BYTES_MAX),
             reader: Some(reader.abort_handle()),
+            dialer,
         };
         self.tcp.peers.lock().connect(peer, lane, sending);
         reader
@@ -309,3 +336,6 @@ const CHECK_IDLE_TIMEOUTS: u32 = 3;
 
 /// The server with the lower id waits this long before it dials. The other one has time for two attempts meanwhile.
 const HEAD_START: Duration = REDIAL_MAX.saturating_mul(2);
+
+/// The longest head start, after several collisions. It covers a handshake with TLS at a round trip of a second.
+const HEAD_START_MAX: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Decides after each handshake on the server's port who serves the connection.
+//! Decides after each handshake on the server's port or streams who serves the connection.
 //!
 //! The client threads run the handshakes of all connections, so that clients do not delay heartbeats. A client stays on
 //! its thread. The connection of a server moves to the thread of the event loop.
@@ -11,15 +11,24 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::handshakes::{Handshakes, Remote};
 use super::listener::Listener;
-use super::peers::{CHECK_INTERVAL, ProcessId};
+use super::peers::{CHECK_INTERVAL, Dialer, ProcessId};
 use super::thread_choice::ThreadPlace;
 use super::{Endpoint, GroupEndpoint};
-use crate::tls;
+use crate::streams::{AcceptedStream, OtherSide};
+use crate::tls::{self, PeerCertificate};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
     self, HandshakeError, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
 };
+use crate::wire::protocol_28;
+
+/// Where the connections of a server come from.
+pub(super) enum Source {
+    Port(Listener),
+    Streams(mpsc::Receiver<AcceptedStream>),
+}
 
 /// A connection of another server on its way to the event loop. Its hello is valid, and has no response yet.
 struct IncomingPeer {
@@ -31,18 +40,14 @@ struct IncomingPeer {
 }
 
 impl Endpoint {
-    /// Runs the listener on a client thread, and takes over the connections of servers. Aborting this task closes the
-    /// port.
-    pub(super) async fn accept(self, listener: Listener) {
+    /// Accepts connections on a client thread, and takes over those of servers. Aborting this task closes the port.
+    pub(super) async fn accept(self, source: Source) {
         // Further connections wait in the tasks of their handshakes, whose number is limited.
         let (event_loop, mut incoming) = mpsc::channel(1);
         let endpoint = self.clone();
         self.host.spawn(async move || {
-            let sender = event_loop.clone();
-            let Self { tcp, host, .. } = endpoint.clone();
-            let identify = move |socket, thread| endpoint.clone().identify(socket, thread, sender.clone());
             tokio::select! {
-                () = listener.accept(&host, tcp.thread_counts(&host), identify) => {}
+                () = endpoint.start_handshakes(source, event_loop.clone()) => {}
                 () = event_loop.closed() => {}
             }
         });
@@ -51,17 +56,42 @@ impl Endpoint {
         }
     }
 
+    async fn start_handshakes(self, source: Source, event_loop: mpsc::Sender<IncomingPeer>) {
+        let Self { tcp, host, .. } = self.clone();
+        let mut handshakes = Handshakes::new(&host, tcp.thread_counts(&host), tcp.options.connections);
+        let identify = move |accepted, thread| self.clone().identify(accepted, thread, event_loop.clone());
+        match source {
+            Source::Port(listener) => {
+                let identify = move |socket: TcpStream, thread| {
+                    let from = socket.peer_addr().ok();
+                    // Without TLS, the options only allow a port that trusted machines can reach.
+                    identify(AcceptedStream { socket: Box::new(socket), other_side: OtherSide::Trusted, from }, thread)
+                };
+                listener.accept(handshakes, identify).await;
+            }
+            Source::Streams(mut streams) => {
+                while let Some(accepted) = streams.recv().await {
+                    let identify = identify.clone();
+                    handshakes.start(Remote(accepted.from), move |thread| identify(accepted, thread)).await;
+                }
+            }
+        }
+    }
+
     /// Receives the hello of a new connection, and passes the connection to the task that serves it.
     async fn identify(
         self,
-        socket: TcpStream,
+        AcceptedStream { socket, other_side, from }: AcceptedStream,
         thread: ThreadPlace,
         event_loop: mpsc::Sender<IncomingPeer>,
     ) -> Result<(), HandshakeError> {
-        let address = socket.peer_addr()?;
-        let (mut socket, certificate) = tls::accept(self.tcp.options.tls.as_ref(), socket).await?;
+        let (mut socket, certificate, verified) = match &self.tcp.options.tls {
+            Some(tls) => tls.accept(socket).await.map(|(socket, certificate)| (socket, Some(certificate), None))?,
+            None => (socket, None, other_side.owner()?),
+        };
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
+        let certificate = certificate.or(verified.map(|owner| PeerCertificate::of_verified(owner, &hello)));
         let response = hello.response(self.policy.this, self.policy.process);
 
         match self.policy.admit(&hello, certificate) {
@@ -98,7 +128,7 @@ impl Endpoint {
                     Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
                 };
                 handshake::send(&mut socket, FrameKind::Hello, &response).await?;
-                group.serve_client(client, address, place, thread, socket, frames);
+                group.serve_client(client, Remote(from), place, thread, socket, frames);
             }
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         }
@@ -115,6 +145,13 @@ impl Endpoint {
     ) -> Result<(), HandshakeError> {
         tls::move_to_this_thread(&mut connection.socket);
         let process = ProcessId { server: connection.server, number: connection.process };
+        if process.server < self.policy.this && self.tcp.peers.lock().dialer(process, lane) == Some(Dialer::This) {
+            // Both servers have dialed, which is no fault. One of protocol 28 only sees the connection end.
+            if connection.version > protocol_28::VERSION {
+                drop(handshake::refuse::<()>(&mut connection.socket, HandshakeRefusal::AlreadyConnected).await);
+            }
+            return Ok(());
+        }
         let has_room = self.tcp.peers.lock().has_room_for(process, lane);
         // The main connection has just ended, which is no fault of this one. The other server dials both again.
         if !has_room && lane == Lane::Control {
@@ -125,7 +162,7 @@ impl Endpoint {
         }
         handshake::send(&mut connection.socket, FrameKind::Hello, &response).await?;
         // Dropping the handle lets the reading task run on its own.
-        drop(self.serve_peer(lane, connection));
+        drop(self.serve_peer(lane, connection, Dialer::Other));
         Ok(())
     }
 

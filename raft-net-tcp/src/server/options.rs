@@ -12,6 +12,7 @@ use raft_runtime::RaftOptions;
 use crate::address::port_of;
 use crate::error::TcpError;
 use crate::identity::CertificateOwner;
+use crate::streams::Streams;
 use crate::tls::{PortSecurity, Tls};
 use crate::wire::frame::PEER_FRAME_BYTES_MAX;
 
@@ -23,6 +24,8 @@ pub struct TcpOptions {
     /// host name other than `localhost`. Any address but a loopback address needs [`tls`](Self::tls) or
     /// [`insecure`](Self::insecure).
     pub listen: Option<SocketAddr>,
+    /// Your service's own connections. With these, the server opens no port, and addresses may have any form.
+    pub streams: Option<Streams>,
     /// Encrypts and authenticates all connections. The certificate must belong to this server.
     pub tls: Option<Tls>,
     /// The certificates of further ports, such as those for Redis and etcd clients. Unless such a port has a loopback
@@ -79,12 +82,12 @@ pub struct ConnectionLimits {
 
 #[doc(hidden)]
 impl TcpOptions {
-    /// Checks the options, and returns the address on which a server with them listens. A server calls this before it
-    /// touches a file or a port.
+    /// Checks the options, and returns the address on which a server with them listens, unless it has `streams`. A
+    /// server calls this before it touches a file or a port.
     ///
     /// # Errors
     /// The options are invalid or unsafe (fault N11).
-    pub fn listen_address(&self, raft: &RaftOptions) -> Result<SocketAddr, TcpError> {
+    pub fn listen_address(&self, raft: &RaftOptions) -> Result<Option<SocketAddr>, TcpError> {
         let id = raft.id;
         // The other servers would refuse a certificate that does not name this server.
         if let Some(owner) = self.tls.as_ref().map(Tls::owner).filter(|owner| *owner != CertificateOwner::Server(id)) {
@@ -94,6 +97,20 @@ impl TcpOptions {
         if raft.limits.max_command_bytes.max(raft.limits.max_batch_bytes) > ENTRY_BYTES_MAX {
             return Err(TcpError::EntriesTooLarge { limit: ENTRY_BYTES_MAX });
         }
+        // With a shared authority, a certificate for a further port would also be valid on the server's own port.
+        if let (PortSecurity::Separate(ports), Some(tls)) = (&self.port_security, &self.tls)
+            && ports.shares_authority(tls)
+        {
+            return Err(TcpError::SharedAuthority);
+        }
+        if self.streams.is_some() {
+            return match (self.listen, raft.own_address()) {
+                (None, Some(_)) => Ok(None),
+                (None, None) => Err(TcpError::NoAddress { id }),
+                (Some(_), _) => Err(TcpError::ListensBesideStreams),
+            };
+        }
+
         // Each address needs a valid port.
         for address in raft.members.iter().map(|(_, address)| address).chain(&raft.address) {
             port_of(address)?;
@@ -109,14 +126,7 @@ impl TcpOptions {
             }
             (None, None) => return Err(TcpError::NoAddress { id }),
         };
-
-        // With a shared authority, a certificate for a further port would also be valid on the server's own port.
-        if let (PortSecurity::Separate(ports), Some(tls)) = (&self.port_security, &self.tls)
-            && ports.shares_authority(tls)
-        {
-            return Err(TcpError::SharedAuthority);
-        }
-        self.check_exposure(address).map(|()| address)
+        self.check_exposure(address).map(|()| Some(address))
     }
 
     /// Checks whether this server may open a port on `address`. Use it for ports that your application opens itself.
@@ -153,7 +163,7 @@ impl TcpOptions {
             PortSecurity::Inherited => self.tls.is_some(),
             PortSecurity::Plain => false,
         };
-        match (self.tls.is_some(), needs_certificate || needs_password) {
+        match (self.tls.is_some() || self.streams.is_some(), needs_certificate || needs_password) {
             (false, true) => Some(format!(
                 "{address} needs a certificate or a password, but the server's own port is open: everybody who reaches it can read and \
                  erase all data. Give it TLS too"
@@ -176,6 +186,7 @@ impl Default for TcpOptions {
     fn default() -> Self {
         Self {
             listen: None,
+            streams: None,
             tls: None,
             port_security: PortSecurity::default(),
             insecure: false,

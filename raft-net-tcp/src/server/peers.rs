@@ -37,8 +37,8 @@ mod round_trips;
 
 pub(super) use keep_alive::CHECK_INTERVAL;
 use peer::Peer;
-pub(super) use process::PeerConnection;
 use process::Process;
+pub(super) use process::{Dialer, PeerConnection};
 
 /// The connections of this server to all others.
 #[derive(Debug)]
@@ -171,6 +171,11 @@ impl Peers {
         }
         let non_members = self.connected().filter(|id| !self.wanted.contains(id)).count();
         non_members < NON_MEMBERS_MAX
+    }
+
+    /// Returns who has dialed the connection to this process, if there is one on this lane.
+    pub(super) fn dialer(&mut self, id: ProcessId, lane: Lane) -> Option<Dialer> {
+        self.connection(id, lane).map(|connection| connection.dialer)
     }
 
     pub(super) fn connected(&self) -> impl Iterator<Item = NodeId> {

@@ -12,7 +12,7 @@
 //! After `Unknown`, it may have had one, and the client continues with another server.
 
 use std::future::ready;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,8 @@ use raft_runtime::{Error, Inbox, InitError, Rejection};
 use tokio::sync::Mutex;
 
 use super::anonymous::client_ip;
+use super::handshakes::Remote;
+use super::options::TcpOptions;
 use super::service::{ClientService, PlainService, QueryAnswer, ServiceError, ServiceFuture};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
@@ -65,7 +67,7 @@ enum OnFollower {
 
 impl GroupEndpoint {
     /// Creates the state for the requests of a new connection.
-    pub(super) fn requester(&self, client: ClientIdentity, address: SocketAddr) -> Requester {
+    pub(super) fn requester(&self, client: ClientIdentity, address: Remote) -> Requester {
         let description = match client.link {
             Link::Client(id) => format!("{address} (client {id})"),
             // A tunnel hides the client's own address, so the line must not seem to blame the other server.
@@ -181,7 +183,7 @@ impl GroupEndpoint {
         }
 
         // A command names the session of a client. Bind it to the certificate, so that no client can write in the
-        // session of another one. Without TLS, there is no identity to check.
+        // session of another one. A client that nobody has verified has no identity to check.
         let mut command = command.to_vec();
         if let Some(fingerprint) = from.client.fingerprint {
             let is_own_command = self.inbox.claim_command(&mut command, from.client.id, fingerprint);
@@ -256,8 +258,9 @@ impl GroupEndpoint {
     /// The identity with which this server connects to another one as an operator.
     fn own_identity(&self) -> Identity {
         let client = self.policy.this.0.into();
-        let tls = self.tcp.options.tls.clone();
-        Identity { cluster: self.policy.cluster, group: self.inbox.options().group, client, role: Role::Admin, tls }
+        let TcpOptions { tls, streams, .. } = self.tcp.options.clone();
+        let group = self.inbox.options().group;
+        Identity { cluster: self.policy.cluster, group, client, role: Role::Admin, tls, streams }
     }
 
     /// Responds with the result of `look`, which runs on the event loop and so must be fast.

@@ -17,7 +17,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use super::Endpoint;
-use super::listener::Listener;
+use super::incoming::Source;
 use super::peers::{CHECK_INTERVAL, Loss, Peers};
 use crate::wire::handshake::Lane;
 use crate::wire::protocol::CloseReason;
@@ -39,9 +39,9 @@ struct Dialing {
 
 impl TcpTransport {
     /// Begins to accept connections. It dials once a group has named its peers.
-    pub(super) fn start(endpoint: Endpoint, listener: Listener) -> Self {
+    pub(super) fn start(endpoint: Endpoint, source: Source) -> Self {
         spawn_local(endpoint.clone().maintain_peers());
-        let accepting = spawn_local(endpoint.clone().accept(listener));
+        let accepting = spawn_local(endpoint.clone().accept(source));
         Self { accepting, endpoint, dialing: BTreeMap::new() }
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! The client asks for such a *tunnel* in its hello. This server then connects to the member, and only copies bytes
 //! between the *near* socket (the client) and the *far* one (the member). The client runs TLS and the handshake with
-//! the member inside the tunnel, so the member checks its rights as usual.
+//! the member inside the tunnel, so the member checks its rights as usual. If the service authenticates the streams
+//! instead, the member only sees this server's identity, so this server checks the client's hello for it.
 //!
 //! Forwarding each request would not do: statuses, snapshots and backups concern one particular server.
 
 use std::future::{Future as _, poll_fn};
+use std::io;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Instant;
@@ -20,11 +22,12 @@ use super::GroupEndpoint;
 use super::open_connections::ConnectionPlace;
 use super::thread_choice::ThreadPlace;
 use crate::address::connect_tcp;
+use crate::identity::CertificateOwner;
 use crate::link::Link;
 use crate::time::deadline_after;
 use crate::tls::Socket;
-use crate::wire::frame::FrameKind;
-use crate::wire::handshake::{self, ClientIdentity, HandshakeError, HandshakeRefusal, Hello};
+use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::wire::handshake::{self, ClientIdentity, HandshakeError, HandshakeRefusal, Hello, Role};
 
 impl GroupEndpoint {
     /// Responds to the hello, and starts the task that copies the bytes.
@@ -50,15 +53,17 @@ impl GroupEndpoint {
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         };
 
-        // The empty list excludes none of the member's IP addresses.
-        let Ok((far, _)) = connect_tcp(&address, &[]).await else {
+        let Ok(mut far) = self.open_far_socket(&address, server).await else {
             return handshake::refuse(&mut socket, unreachable).await;
         };
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this, self.policy.process)).await?;
+        if let (Some(owner), None) = (client.owner, &self.tcp.options.tls) {
+            relay_hello(owner, &mut socket, &mut far).await?;
+        }
         let endpoint = self.clone();
         let links = [client.link, Link::Server(server)];
         spawn_local(async move {
-            endpoint.copy_both_ways(socket, Box::new(far), links, &places).await;
+            endpoint.copy_both_ways(socket, far, links, &places).await;
             drop(thread);
         });
         Ok(())
@@ -68,12 +73,22 @@ impl GroupEndpoint {
     /// this server, and to this server itself.
     fn tunnel_address(&self, server: NodeId) -> Option<String> {
         if server == self.policy.this {
-            return self.tcp.address.get().map(ToString::to_string);
+            let bound = self.tcp.address.get().map(ToString::to_string);
+            return bound.or_else(|| self.inbox.options().own_address().map(String::from));
         }
         let address = self.member_address(server)?;
         let is_connected = self.tcp.peers.lock().connected().any(|id| id == server);
         // A tunnel must not bypass a simulated network failure (`link.rs`).
         if is_connected && !self.tcp.is_cut(Link::Server(server)) { Some(address) } else { None }
+    }
+
+    async fn open_far_socket(&self, address: &str, server: NodeId) -> io::Result<Socket> {
+        let options = &self.tcp.options;
+        Ok(match &options.streams {
+            Some(streams) => streams.connect(address, Some(server), options.tls.is_some()).await?.0,
+            // The empty list excludes none of the member's IP addresses.
+            None => Box::new(connect_tcp(address, &[]).await?.0),
+        })
     }
 
     fn member_address(&self, server: NodeId) -> Option<String> {
@@ -108,4 +123,13 @@ impl GroupEndpoint {
         })
         .await;
     }
+}
+
+/// Passes the client's hello on to the member, unless it claims more than `owner` may, or asks for another tunnel.
+async fn relay_hello(owner: CertificateOwner, near: &mut Socket, far: &mut Socket) -> Result<(), HandshakeError> {
+    let hello = handshake::receive_hello(near, &mut FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX)).await?;
+    if !matches!(hello.role, Role::Client | Role::Admin) || !owner.allows(&hello) {
+        return handshake::refuse(near, HandshakeRefusal::NotCertified).await;
+    }
+    Ok(handshake::send(far, FrameKind::Hello, &hello).await?)
 }

@@ -25,7 +25,7 @@ use super::files::{Credentials, WatchedFiles};
 use super::pem::{BUFFER_BYTES_MAX, KeyMaterial, provider};
 use super::port::PortCredentials;
 use super::verifier::AnyServerVerifier;
-use super::{NamedSocket, PeerCertificate, Socket, Stream};
+use super::{NamedSocket, PeerCertificate, Socket};
 use crate::error::TcpError;
 use crate::identity::CertificateOwner;
 
@@ -102,7 +102,7 @@ impl Tls {
     }
 
     /// Runs the server's side of TLS on its own port. Fails unless the other side's certificate has an owner.
-    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<(Socket, PeerCertificate)> {
+    pub(crate) async fn accept(&self, socket: Socket) -> io::Result<(Socket, PeerCertificate)> {
         let acceptor = &self.0.credentials().acceptor;
         let accepted = acceptor.accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX)).await;
         let socket = accepted.map_err(|error| self.explain_dates(error))?;
@@ -116,12 +116,7 @@ impl Tls {
 
     /// Runs the client's side of TLS, and checks that the other side has the certificate of `server`. Without an id,
     /// the certificate may be that of any server.
-    pub(super) async fn connect(
-        &self,
-        socket: impl Stream + 'static,
-        address: &str,
-        server: Option<NodeId>,
-    ) -> io::Result<Socket> {
+    pub(super) async fn connect(&self, socket: Socket, address: &str, server: Option<NodeId>) -> io::Result<Socket> {
         // Our verifier ignores the name that is sent to the other side. Without an id it is the host, because a load
         // balancer may choose the cluster by it.
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

@@ -26,6 +26,7 @@ use tokio::time::timeout;
 use crate::address::connect_tcp;
 use crate::identity::CertificateOwner;
 use crate::link::Link;
+use crate::streams::Streams;
 use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::protocol_28;
@@ -144,6 +145,9 @@ pub enum HandshakeRefusal {
         /// The group.
         group: GroupId,
     },
+    /// Both servers have dialed, and keep the connection of the one with the higher id. Protocol 28 lacks this.
+    #[error("the two servers are already connected")]
+    AlreadyConnected,
 }
 
 /// Returns the end of the text of [`HandshakeRefusal::WrongVersion`], whichever side has refused.
@@ -235,9 +239,9 @@ pub(crate) struct ClientIdentity {
     pub(crate) version: u32,
     /// The link over which its bytes arrive: its own, or that of the server whose tunnel it uses.
     pub(crate) link: Link,
-    /// The owner of its certificate. `None` without TLS.
+    /// The owner of its certificate, or the identity that the service has verified. `None` without either.
     pub(crate) owner: Option<CertificateOwner>,
-    /// The fingerprint of its certificate, to which its sessions belong. `None` without TLS.
+    /// The fingerprint of its certificate, to which its sessions belong. `None` if `owner` is.
     pub(crate) fingerprint: Option<u32>,
 }
 
@@ -288,6 +292,20 @@ impl HandshakePolicy {
                 }
             }
         }
+    }
+}
+
+impl PeerCertificate {
+    /// Stands in for the certificate of a dialer whose identity the service has verified.
+    pub(crate) const fn of_verified(owner: CertificateOwner, hello: &Hello) -> Self {
+        // A server may be relaying a client's tunnel, so such a connection gets no more rights than its role needs.
+        let owner = match (owner, hello.role) {
+            (CertificateOwner::Server(_), Role::Client) => CertificateOwner::Client(hello.sender),
+            (CertificateOwner::Server(_), Role::Admin) => CertificateOwner::Operator,
+            _ => owner,
+        };
+        // This depends on the client alone, so its sessions continue on any route.
+        Self { owner, fingerprint: hello.sender as u32 }
     }
 }
 
@@ -343,14 +361,22 @@ pub(crate) struct ServerConnection {
     pub(crate) round_trip: Duration,
 }
 
-/// Connects to a server. Its host name may have several IP addresses: if the handshake fails at one, the others are
-/// tried. If all fail, the first error is returned.
+/// Connects to a server, over TCP unless there are `streams`. Its host name may have several IP addresses: if the
+/// handshake fails at one, the others are tried. If all fail, the first error is returned.
 pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
     tls: Option<&Tls>,
+    streams: Option<&Streams>,
     mut hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
+    if let Some(streams) = streams {
+        let (socket, server) = streams.connect(address, server, tls.is_some()).await?;
+        hello.receiver = server.map(|id| id.0.into());
+        // The address need not contain a host name that TLS could send.
+        return establish(socket, "server", server, tls, hello).await;
+    }
+
     let mut failed = Vec::new();
     let mut first_error = None;
     loop {
@@ -359,7 +385,7 @@ pub(crate) async fn connect(
             // No address is left that accepts a connection. An earlier handshake has the more specific error.
             Err(error) => return Err(first_error.unwrap_or(error.into())),
         };
-        match establish(socket, address, server, tls, hello).await {
+        match establish(Box::new(socket), address, server, tls, hello).await {
             Ok(connection) => return Ok(connection),
             // The address hasn't failed, so dial again at once. The caller never sees this refusal.
             Err(error) if protocol_28::is_required(&hello, &error) => hello.version = protocol_28::VERSION,
@@ -373,7 +399,7 @@ pub(crate) async fn connect(
 
 /// Runs TLS and the handshake on an open connection or tunnel.
 pub(crate) async fn establish(
-    socket: impl Stream + 'static,
+    socket: Socket,
     address: &str,
     server: Option<NodeId>,
     tls: Option<&Tls>,

@@ -289,7 +289,7 @@ pub(crate) mod tests {
                         greet(&mut listener.accept().await.unwrap().0, 1, version).await;
                     }
                 };
-                let both = async { tokio::join!(handshake::connect(&address, None, None, hello), server) };
+                let both = async { tokio::join!(handshake::connect(&address, None, None, None, hello), server) };
                 match timeout(PATIENCE, both).await.unwrap().0 {
                     Ok(connection) => assert_eq!(connection.version, version),
                     Err(error) => assert!(version == 27 && matches!(error, HandshakeError::Refused(_)), "{error}"),

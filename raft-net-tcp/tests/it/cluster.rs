@@ -329,7 +329,7 @@ pub(crate) fn within(deadline: Duration) -> ClientOptions {
 }
 
 pub(crate) fn identity(client: u64) -> Identity {
-    Identity { cluster: cluster_id(), group: GroupId(0), client, role: Role::Client, tls: None }
+    Identity { cluster: cluster_id(), group: GroupId(0), client, role: Role::Client, tls: None, streams: None }
 }
 
 pub(crate) fn key(name: &str) -> Key {

@@ -23,6 +23,7 @@ mod members;
 mod network_faults;
 mod panics;
 mod safe_defaults;
+mod streams;
 mod transport;
 mod unreadable;
 mod users;

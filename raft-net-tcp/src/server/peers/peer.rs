@@ -5,7 +5,7 @@
 //! ignore those for another disk. The exception is a message that [introduces a member](Message::introduces_member): it
 //! goes to the process at the member's address (`address_checks.rs`, fault M10).
 //!
-//! A new connection replaces the old one of its process: if that still worked, the process would not have dialed.
+//! A new connection replaces the old one of its process. `dialing.rs` explains which one survives if both sides dial.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -37,6 +37,14 @@ pub(in crate::server) struct PeerConnection {
     pub(in crate::server) backlog: Backlog,
     /// The task that reads from it. It is aborted with the connection, unless it has closed it itself.
     pub(in crate::server) reader: Option<AbortHandle>,
+    pub(in crate::server) dialer: Dialer,
+}
+
+/// The server that has opened a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Dialer {
+    This,
+    Other,
 }
 
 impl Process {

@@ -61,7 +61,11 @@ async fn connect_process(peers: &mut Peers, id: ProcessId, lane: Lane) -> TcpStr
     std::mem::forget(reading);
     let queue = SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET);
     let open = OpenConnection::new(writing, queue, Instant::now());
-    peers.connect(id, lane, PeerConnection { open, backlog: Backlog::new(2 * BUDGET), reader: None });
+    peers.connect(
+        id,
+        lane,
+        PeerConnection { open, backlog: Backlog::new(2 * BUDGET), reader: None, dialer: Dialer::This },
+    );
     far
 }
 

@@ -197,6 +197,7 @@ impl Burst<'_> {
             client: 1,
             role: Role::Client,
             tls: None,
+            streams: None,
         };
         let address = format!("127.0.0.1:{}", self.ports.native);
         let mut connection = ClientConnection::connect(&address, None, &identity, Duration::MAX).await.ok()?;
