@@ -164,7 +164,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         });
         let over: Vec<RequestId> = over.collect();
         if !over.is_empty() {
-            self.cancel(|slot| over.binary_search(&slot).is_ok());
+            let is_selected = |slot: RequestId| over.binary_search(&slot).is_ok();
+            self.cancel_cluster_requests(is_selected);
+            self.end_dry_runs(is_selected);
+            self.own_writes.cancel(is_selected, &mut self.replies);
         }
         while let Some(reply) = self.replies.pop_front() {
             self.answer(reply);
