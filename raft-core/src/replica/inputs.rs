@@ -94,7 +94,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::PeerCannotGreet => self.handle(Event::PeerCannotGreet),
             Input::Request(id, deadline, operation) => self.begin_request(id, deadline, operation),
             Input::Cancel(is_cancelled) => self.expire_requests(is_cancelled),
-            Input::Finished(task) => self.finish(task),
+            Input::Finished(Task::Decode(task)) => self.finish_receive(task),
+            Input::Finished(Task::Machine(task)) => self.finish_task(task),
+            Input::Finished(Task::Snapshot(task)) => self.finish_snapshot_task(task),
             Input::Applying if self.has_task_seen_tick() => self.record_progress(),
             Input::Applying => {}
             Input::Clients(clients) => self.set_clients(clients),

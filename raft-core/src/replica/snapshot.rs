@@ -46,7 +46,7 @@ pub(super) struct NewSnapshot {
     pub(super) id: SnapshotId,
     meta: SnapshotMeta,
     pub(super) phase: Phase,
-    /// The next task, until [`Replica::take_snapshot_task`] takes it.
+    /// The next task, until [`Replica::next_task`] takes it.
     pub(super) task: Option<SnapshotTask>,
     /// The state machine's check of the stored bytes. It is kept from the end of `Freezing` to the beginning of
     /// `Verifying`.

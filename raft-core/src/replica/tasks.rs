@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use super::apply::machine_task::MachineTask;
-use super::inputs::Now;
+use super::inputs::{Input, Now};
 use super::snapshot::task::{SnapshotRequest, SnapshotTask};
 use super::writes::decode_task::DecodeTask;
 use crate::traits::state_machine::StateMachine;
@@ -15,7 +15,7 @@ use crate::traits::transport::Transport;
 use crate::types::error::StorageError;
 
 /// Work from [`Replica::next_task`]. Call [`run`](Self::run) on any thread, and pass the result back as
-/// [`Input::Finished`](super::Input::Finished). Tasks of one kind must return in order. Give each kind a thread of its
+/// [`Input::Finished`]. Tasks of one kind must return in order. Give each kind a thread of its
 /// own, so that a long snapshot doesn't delay commands.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "few tasks exist at a time, and a box would cost an allocation")]
@@ -52,7 +52,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.next_task_at = self.uptime.saturating_add(INTERVAL);
             return Some(Task::Machine(task));
         }
-        self.take_snapshot_task().map(Task::Snapshot)
+        let task = self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())?;
+        self.snapshot_tasks += 1;
+        Some(Task::Snapshot(task))
     }
 
     /// Replaces [`poll`](Self::poll) and [`next_task`](Self::next_task) in a program without threads: it polls, and
@@ -62,18 +64,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.poll(now);
             if let Some(task) = self.next_task() {
                 let task = task.run(&mut |request| self.serve(request));
-                self.finish(task);
+                self.accept(now, Input::Finished(task));
             } else if !self.batch.is_open() {
                 return;
             }
-        }
-    }
-
-    pub(super) fn finish(&mut self, task: Task<M>) {
-        match task {
-            Task::Decode(task) => self.finish_receive(task),
-            Task::Machine(task) => self.finish_task(task),
-            Task::Snapshot(task) => self.finish_snapshot_task(task),
         }
     }
 

@@ -24,8 +24,7 @@ use crate::types::LogIndex;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
 
-/// Writes, verifies or discards a snapshot, while the state machine continues. From [`Replica::take_snapshot_task`].
-/// Call [`run`](Self::run) on any thread, then [`Replica::finish_snapshot_task`].
+/// Writes, verifies or discards a snapshot, while the state machine continues: see [`Task`](crate::replica::Task).
 pub struct SnapshotTask {
     pub(crate) snapshot: SnapshotId,
     pub(crate) step: SnapshotStep,
@@ -147,13 +146,6 @@ fn verify_state(
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Takes the next work on a snapshot, if there is any.
-    pub(in crate::replica) fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
-        let task = self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())?;
-        self.snapshot_tasks += 1;
-        Some(task)
-    }
-
     /// Whether a request should be served now. Otherwise let its task wait, and ask again after the next
     /// [`poll`](Self::poll). This limits the memory of a snapshot, and the delay that it causes for clients.
     #[must_use]
