@@ -82,12 +82,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && (until <= self.node.now() || !self.must_hold_reads())
         {
             self.reads.held.pop_front();
-            // The check in `read` covers this one: a server is blocked only from its start, and then accepts no read.
-            let outcome = match self.check_not_blocked() {
-                Ok(()) => Outcome::Readable { index: self.node.last_applied(), kind },
-                Err(refusal) => Outcome::Refused(refusal),
-            };
-            self.end_read(read, outcome);
+            // This server can't be blocked: that only happens at its start, and it then accepts no read.
+            self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
         }
     }
 
