@@ -104,7 +104,8 @@ impl<S: Storage> World<'_, S> {
     fn is_free_of_faults(&self) -> bool {
         let works = |server: &SimServer<S>| {
             let Some(process) = &server.process else { return true };
-            let has_good_disk = server.slowness == 1 && server.stalls == 0 && process.replica.has_free_space();
+            let has_good_disk =
+                server.slowness == 1 && server.stalls == 0 && process.replica.node().storage().has_free_space();
             let hangs = self.phase.has_faults() && self.now < process.machine_hangs_until;
             let has_good_machine = !hangs && !server.is_altered;
             has_good_disk && has_good_machine && server.clock == CORRECT_SPEED && !server.is_paused()
