@@ -7,7 +7,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::mem::take;
+use core::mem::{replace, take};
 use core::time::Duration;
 
 use slab::Slab;
@@ -187,9 +187,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         for reads in [unconfirmed, refused] {
             answers.extend(reads.extract_if(.., |read| is_over(read)).map(cancelled));
         }
-        // A snapshot or a founding continues without its caller.
-        answers.extend(waiting.extract_if(.., |(caller, _)| is_over(caller)).map(|waiting| match waiting {
+        let has_ended = |(caller, condition): &mut (Caller, Condition)| match condition {
+            // At its deadline, `wait_for` names the server that is in the way.
+            Condition::Reports(_) => is_cancelled(caller.id),
+            Condition::Snapshot(_) | Condition::Founded => is_over(caller),
+        };
+        answers.extend(waiting.extract_if(.., has_ended).map(|waiting| match waiting {
             (caller, Condition::Reports(_)) => cancelled(caller),
+            // A snapshot or a founding continues without its caller.
             (caller, Condition::Snapshot(_) | Condition::Founded) => caller.reply(Outcome::Unknown),
         }));
     }
@@ -198,14 +203,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn end_all_requests(&mut self) {
         self.callers.fail_snapshots(&Outcome::Refused(Refusal::Cancelled));
         self.answer_all();
-        // An obstacle that this server knows now isn't final, because the change may continue with another leader.
-        for (_, slot) in &mut self.callers.slots {
-            if let Slot::Operator(caller) = slot {
-                self.callers.answers.push_back(caller.reply(Outcome::Unknown));
-                *slot = Slot::Gone;
+        let answered = self.callers.answers.len();
+        self.expire_requests(&|_| true);
+        // An obstacle isn't final yet, because the change may continue with another leader.
+        for Reply { outcome, .. } in self.callers.answers.iter_mut().skip(answered) {
+            if matches!(outcome, Outcome::Blocked(_)) {
+                *outcome = Outcome::Unknown;
             }
         }
-        self.expire_requests(&|_| true);
+        // A stop check can't be cancelled.
+        for (_, slot) in &mut self.callers.slots {
+            if let Slot::Operator(caller) = replace(slot, Slot::Gone) {
+                self.callers.answers.push_back(caller.reply(Outcome::Unknown));
+            }
+        }
     }
 
     /// Returns the next reply for a caller.

@@ -313,9 +313,13 @@ impl HostShared {
         self.is_stopping.load(Relaxed)
     }
 
-    /// Whether a group that stops has to wait for connections. If it's only one among many, they stay.
-    pub(crate) fn has_connections_to_drain(&self) -> bool {
-        (self.kind == HostKind::OneGroup || self.is_stopping()) && !self.stop_guards.are_all_dropped()
+    /// Asks the connections to end, and returns whether any are left. They stay if only one group among many stops.
+    pub(crate) fn drain_connections(&self) -> bool {
+        let must_wait = (self.kind == HostKind::OneGroup || self.is_stopping()) && !self.stop_guards.are_all_dropped();
+        if must_wait {
+            self.stop_guards.request_stop();
+        }
+        must_wait
     }
 
     /// Asks all groups and the event loop to stop, without waiting for them.

@@ -59,7 +59,9 @@ impl StopGuards {
 
     /// Asks the holders of all guards to finish, also those of later ones.
     pub(crate) fn request_stop(&self) {
-        self.channels().for_each(|channel| channel.send_modify(|is_draining| *is_draining = true));
+        for channel in self.channels() {
+            channel.send_if_modified(|is_draining| !std::mem::replace(is_draining, true));
+        }
     }
 
     pub(crate) fn are_all_dropped(&self) -> bool {

@@ -72,3 +72,14 @@ fn a_stop_leaves_the_outcome_of_a_blocked_change_open() {
     run_until_stopped(&mut servers, 1);
     assert_eq!(servers.outcomes[&request], Outcome::Unknown);
 }
+
+#[test]
+fn a_stop_refuses_a_change_that_no_leader_has_begun() {
+    let mut servers = Servers::plain(3);
+    servers.cut = Some(2);
+    servers.run(40);
+    let request = servers.request(2, add(4));
+    servers[2].accept(Input::Stop(StopKind::Abort));
+    run_until_stopped(&mut servers, 2);
+    assert!(matches!(servers.outcomes[&request], Outcome::Refused(_)));
+}
