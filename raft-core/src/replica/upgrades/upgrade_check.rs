@@ -41,15 +41,17 @@ struct Report {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Checks on the leader that all members have recently reported equal states.
-    pub(in crate::replica) fn check_equal_states(&self) -> Result<(), Refusal> {
+    /// Checks on the leader that all members have recently reported equal states, with a release that has `version`.
+    pub(in crate::replica) fn check_equal_states(&self, version: u32) -> Result<(), Refusal> {
         if !self.limits.compares_states() {
             return Ok(());
         }
 
         let mut first_of_release = BTreeMap::new();
         for id in self.node.configuration().members() {
-            let Some(Report { release, digest: Some(digest) }) = self.upgrade_report(id) else {
+            // A late message from before a rollback may have claimed the version. This report answers our question.
+            let report = self.upgrade_report(id).filter(|report| report.release >= version);
+            let Some(Report { release, digest: Some(digest) }) = report else {
                 return Err(Refusal::UnknownState { id });
             };
             // Some members may already run the release after the next one, which represents the state differently.

@@ -223,7 +223,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.has_free_space() {
             return Err(Refusal::DiskFull);
         }
-        self.check_equal_states()?;
+        self.check_equal_states(version)?;
         self.check_protocols_are_known()?;
 
         // The node must accept the entry, which is an empty batch. The proposal itself is not empty (`false`).

@@ -186,6 +186,25 @@ fn v2_the_status_names_the_members_that_block_an_activation() {
 }
 
 #[test]
+fn v2_late_messages_from_before_a_rollback_allow_no_activation() {
+    let mut servers = upgraded(&[1, 2, 3]);
+    servers.run(30);
+    let leader = servers.leader();
+    let member = leader % 3 + 1;
+    let mut reports = servers.sent.iter().filter(|it| it.from == NodeId::from(member) && it.to == NodeId::from(leader));
+    let late = reports.rfind(|it| matches!(it.body, Body::Cluster(_))).unwrap().clone();
+    servers.machine = Box::new(|_| release(1, 1));
+    servers.restart(member);
+
+    servers.request(leader, ACTIVATE);
+    for _ in 0..200 {
+        servers.deliver(late.clone());
+        servers.run(1);
+    }
+    assert_eq!(servers[leader].status().version, 1);
+}
+
+#[test]
 fn v2_a_server_that_is_too_old_cannot_join() {
     let mut servers = activated();
     servers.try_start(4, None, release(1, 1), |config| config.is_initial_member = false).unwrap();
