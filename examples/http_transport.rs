@@ -155,7 +155,7 @@ async fn execute(raft: &Raft<Counter>, line: &str) -> Result<String, Cause> {
 
 // Sending
 
-struct Http {
+pub(crate) struct Http {
     inbox: Inbox,
     tls: Tls,
     peers: BTreeMap<NodeId, Peer>,
@@ -171,7 +171,7 @@ struct Peer {
 }
 
 impl Http {
-    fn start(inbox: Inbox, tls: Tls) -> Result<Self, Cause> {
+    pub(crate) fn start(inbox: Inbox, tls: Tls) -> Result<Self, Cause> {
         let address = inbox.options().own_address().ok_or("this server isn't in --peers, so it needs --address")?;
         let listener = std::net::TcpListener::bind(address).map_err(|error| format!("{address}: {error}"))?;
         listener.set_nonblocking(true)?;
@@ -268,7 +268,7 @@ async fn post(connection: &mut SendRequest<Body>, path: &str, body: Vec<u8>) -> 
     connection.ready().await?;
     let request = Request::post(path).header("host", "raft").body(body.into())?;
     let (head, body) = connection.send_request(request).await?.into_parts();
-    let body = to_bytes(Body::new(body), BODY_BYTES_MAX).await?;
+    let body = to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?;
     if head.status.is_success() { Ok(body) } else { Err(String::from_utf8_lossy(&body).into()) }
 }
 
@@ -303,7 +303,9 @@ async fn serve(socket: TcpStream, remote: SocketAddr, tls: Tls, inbox: Inbox) {
 async fn respond(inbox: &Inbox, peer: NodeId, request: Request<Body>) -> Result<Vec<u8>, Cause> {
     match request.uri().path() {
         "/messages" => {
-            let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await?;
+            // A nearly full batch can be followed by the largest message.
+            let bytes_max = BATCH_BYTES + inbox.options().limits.max_message_bytes();
+            let body = to_bytes(request.into_body(), bytes_max).await?;
             let mut rest = &*body;
             while !rest.is_empty() {
                 let mut message: Message = codec::decode_next(&mut rest)?;
@@ -322,13 +324,13 @@ async fn respond(inbox: &Inbox, peer: NodeId, request: Request<Body>) -> Result<
 
 /// Both sides of a connection need a certificate from the cluster's CA. Server 3 has the DNS name `server-3` in its own.
 #[derive(Clone)]
-struct Tls {
+pub(crate) struct Tls {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
 }
 
 impl Tls {
-    fn load(dir: &Path, id: u32) -> Result<Self, Cause> {
+    pub(crate) fn load(dir: &Path, id: u32) -> Result<Self, Cause> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(dir.join("ca.pem"))?)?;
         let chain = vec![CertificateDer::from_pem_file(dir.join(format!("server-{id}.pem")))?];
@@ -375,8 +377,8 @@ const QUEUE_MAX: usize = 1024;
 /// A request takes no more messages once it has this size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A nearly full batch, plus the largest message.
-const BODY_BYTES_MAX: usize = BATCH_BYTES + (5 << 20);
+/// A response only has the id of a disk, or an error message.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// This has to be long enough for the largest request on your slowest link.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use raft_net_tcp::raft_core::Message;
 use raft_net_tcp::{
-    Application, BackendChange, BlockingBackend, BlockingStorage, Cause, Error, Group, LogTime, Options, Raft,
-    RaftOptions, Readiness, ServerError, StorageContext, TestCluster,
+    Application, BackendChange, BlockingBackend, BlockingStorage, Cause, Error, Group, LogPosition, LogTime, Options,
+    Raft, RaftOptions, Readiness, ServerError, StorageContext, TestCluster,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -263,12 +263,49 @@ async fn an_upgrade_can_be_rolled_back_until_it_is_activated() -> Result<(), Err
     Ok(())
 }
 
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Document {
+    text: String,
+    changed_at: LogPosition,
+    #[serde(skip)]
+    position: LogPosition,
+}
+
+impl Application for Document {
+    type Command = String;
+    type Reply = ();
+
+    fn before_apply(&mut self, position: LogPosition) {
+        self.position = position;
+    }
+
+    fn apply(&mut self, text: String) {
+        self.text = text;
+        self.changed_at = self.position;
+    }
+}
+
+async fn edit(raft: &Raft<Document>, text: &str) -> Result<LogPosition, Error> {
+    let (position, ()) = raft.write_with_position(text.into()).await?;
+    Ok(position)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_document_has_the_position_of_its_last_edit() -> Result<(), Error> {
+    let cluster = TestCluster::start(3, Document::default).await;
+    let raft = cluster.leader().await;
+    let position = edit(&raft, "draft").await?;
+    raft.snapshot().await?;
+    assert_eq!(raft.read(|document| document.changed_at).await?, position);
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_error_is_retryable_only_if_the_same_call_can_succeed() -> Result<(), Error> {
     let cluster = TestCluster::start(3, Seats::default).await;
     let raft = cluster.leader().await;
     let leadership = raft.leadership().await?;
-    assert!(!book(&raft, 1, &"x".repeat(3 << 20)).await.unwrap_err().is_retryable());
+    assert!(!book(&raft, 1, &"x".repeat(5 << 20)).await.unwrap_err().is_retryable());
 
     cluster.partition([raft.id()]);
     leadership.lost().await;
@@ -435,6 +472,7 @@ fn all_code_in_the_guide_is_compiled() {
         include_str!("../http_transport.rs"),
         include_str!("../job_queue.rs"),
         include_str!("../sqlite.rs"),
+        include_str!("applications/http_transport.rs"),
         include_str!("applications/sqlite.rs"),
         include_str!("../../raft-net-tcp/tests/it/async_database.rs"),
         include_str!("../../raft-core/examples/three_nodes.rs"),

@@ -105,8 +105,8 @@ pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::{
     Application, BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, Database,
     Error, Group, GroupError, GroupId, Host, HostInbox, HostStatus, HostStorage, HostTransport, Inbox, InitError,
-    Leadership, LogTime, MetadataRow, OnDisk, OpenStorage, Queries, Query, Raft, RaftOptions, Raw, Rejection,
-    Replicated, ServerError, StatusWatch, StorageContext, StoredGroups, TestCluster, Watch,
+    Leadership, LogPosition, LogTime, MetadataRow, OnDisk, OpenStorage, Queries, Query, Raft, RaftOptions, Raw,
+    Rejection, Replicated, ServerError, StatusWatch, StorageContext, StoredGroups, TestCluster, TestInbox, Watch,
 };
 pub use raft_typed::codec;
 pub use server::{Tcp, TcpOptions};

@@ -30,6 +30,7 @@ pub(super) fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.preferred_leader = args.prefer_leader.map(Into::into);
     raft.client_threads = NonZeroUsize::new(args.client_threads.into()).unwrap_or(NonZeroUsize::MIN);
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
+    raft.limits.max_command_bytes = COMMAND_BYTES_MAX;
     raft.limits.max_state_bytes = memory::quota(args.quota_mib)?;
 
     files.log.archive = args.archive;
@@ -58,3 +59,6 @@ const PORT_CLIENTS_MAX: usize = 10_000;
 /// The election timeout grows by this many delays. An election needs four messages in sequence: pre-vote, vote, and
 /// their responses.
 const DELAYS_PER_ELECTION: u32 = 6;
+
+/// The store's own limits on values and transactions leave no use for the library's higher default.
+const COMMAND_BYTES_MAX: usize = 3 << 20;

@@ -4,6 +4,12 @@
 #![cfg(test)]
 
 #[expect(dead_code, reason = "the tests don't call main")]
+#[path = "../../http_transport.rs"]
+mod http_transport;
+#[path = "http_transport.rs"]
+mod http_transport_tests;
+
+#[expect(dead_code, reason = "the tests don't call main")]
 #[path = "../../job_queue.rs"]
 mod job_queue;
 #[path = "job_queue.rs"]

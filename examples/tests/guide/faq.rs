@@ -43,7 +43,7 @@ enum UploadError {
     Incomplete,
 }
 
-/// Leaves plenty of room for the rest of the command below the limit of 2 MiB.
+/// Leaves plenty of room for the rest of the command below the default limit of about 4 MiB.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Much longer than a writer keeps retrying, so that an upload doesn't expire between a `Commit` and its retry.
@@ -205,9 +205,9 @@ fn book_without_tokio(options: Options) -> Result<bool, Cause> {
 
 #[tokio::test(start_paused = true)]
 async fn a_value_that_is_too_large_for_a_command_is_uploaded_across_a_failover() -> Result<(), Cause> {
-    // A higher `max_command_bytes` doesn't lift the limit.
-    let raise_limit = |options: &mut raft_net_tcp::RaftOptions| options.limits.max_command_bytes = 6 << 20;
-    let cluster = TestCluster::start_with(3, |_| Files::default(), raise_limit).await;
+    // A lower limit keeps the value small and the test fast.
+    let lower_limit = |options: &mut raft_net_tcp::RaftOptions| options.limits.max_command_bytes = 2 * CHUNK_BYTES;
+    let cluster = TestCluster::start_with(3, |_| Files::default(), lower_limit).await;
     let raft = cluster.leader().await;
     let data: Vec<u8> = (0..=250).cycle().take(2 * CHUNK_BYTES + 1).collect();
     let refused = raft.write(FileCommand::Append { id: 1, offset: 0, chunk: data.clone() }).await;

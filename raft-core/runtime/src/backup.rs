@@ -154,6 +154,17 @@ pub enum BackupError {
     /// The options are invalid, or the new storage cannot be written.
     #[error(transparent)]
     Server(#[from] ServerError),
+    /// The server has a leader, but hasn't applied all committed entries in time. That's common on a new member.
+    #[error(
+        "server {server} is still catching up, and has only applied the log up to entry {applied}: try again when it \
+         is ready, or take the backup on another server"
+    )]
+    CatchingUp {
+        /// The server.
+        server: NodeId,
+        /// The last entry that it has applied.
+        applied: LogIndex,
+    },
 }
 
 /// A backup under a temporary name. Dropping this deletes the file, unless it has been renamed.

@@ -22,7 +22,9 @@ use crate::types::{LogIndex, NodeId, Term};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Maximum size of a command.
+    /// Maximum size of an encoded command that this server accepts from its callers and clients. It applies every
+    /// committed command, whatever its size. Default: 4 MiB + 64 KiB, which leaves room for your own fields and a
+    /// session's header beside a gRPC message of 4 MiB.
     pub max_command_bytes: usize,
     /// Maximum size of the commands in one log entry. A single larger command gets an entry of its own.
     pub max_batch_bytes: usize,
@@ -178,6 +180,15 @@ impl Deadline {
 }
 
 impl Limits {
+    /// Returns the size of the largest [`Message`](crate::Message) that servers with these limits send, in the
+    /// encoding of `raft-typed`'s `codec`. It's 5 MiB by default. This assumes that
+    /// [`max_append_bytes`](crate::Config::max_append_bytes) and [`max_chunk_bytes`](crate::Config::max_chunk_bytes)
+    /// have their defaults.
+    #[must_use]
+    pub fn max_message_bytes(&self) -> usize {
+        self.max_command_bytes.max(self.max_batch_bytes).saturating_add(MESSAGE_MARGIN_BYTES)
+    }
+
     /// Whether the servers compare the digests of their states.
     pub(crate) const fn compares_states(&self) -> bool {
         matches!(self.state_digest_every, Some(1..))
@@ -187,7 +198,7 @@ impl Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            max_command_bytes: 3 << 20,
+            max_command_bytes: (4 << 20) + (64 << 10),
             max_batch_bytes: 1 << 20,
             max_queued_bytes: 64 << 20,
             max_state_bytes: None,
@@ -196,6 +207,10 @@ impl Default for Limits {
         }
     }
 }
+
+/// The room in a message beside its largest entry: 512 KiB of other entries, and all headers. With the default limits,
+/// the sum must stay within the 5 MiB that the transports written for release 0.4.0 accept.
+const MESSAGE_MARGIN_BYTES: usize = 960 << 10;
 
 /// A wait without a timeout of its own ends after this time without progress.
 pub const STALL_MAX: Duration = Duration::from_secs(5);

@@ -29,8 +29,9 @@ use crate::types::{Incarnation, NodeId};
 ///
 /// # Message size
 ///
-/// An encoded message is at most 2 MiB larger than the [largest command or batch](crate::replica::Limits), so the
-/// receiving side must accept 5 MiB with the default limits.
+/// The receiving side must accept messages of [`max_message_bytes`](crate::replica::Limits::max_message_bytes), which
+/// is 5 MiB with the default limits. The leader repeats an entry until it arrives, so a transport that always drops a
+/// large message stops all later writes too.
 ///
 /// # Narrow links
 ///

@@ -32,7 +32,7 @@ mod transport;
 
 pub use database::{DatabaseHarness, check_database};
 pub use storage::{StorageHarness, check_storage};
-pub use transport::{TransportHarness, check_transport};
+pub use transport::{TransportEndpoint, TransportHarness, check_transport};
 
 /// Checks a storage against the contract of [`Storage`](raft_core::Storage).
 ///
@@ -127,6 +127,14 @@ pub enum Clause {
     Reader,
     /// A database tells existing data from the content of a new one.
     ExistingData,
+    /// A transport carries the [largest message](raft_core::replica::Limits::max_message_bytes).
+    MessageSize,
+    /// Transport contract 4: a message goes to the process at the receiver's address.
+    Located,
+    /// A message still arrives if its receiver is then [removed](raft_core::Transport::set_peers).
+    Removal,
+    /// A transport [confirms](raft_core::Transport::confirm_address) the disk at an address, and no other one.
+    Confirmation,
 }
 
 /// A broken rule.
@@ -192,6 +200,14 @@ impl Clause {
             Self::Addressed => "transport contract 2: a message reaches only the server in its `to` field",
             Self::Identified => "transport contract 3: `from` is the authenticated peer",
             Self::Delivery => "the transport contract: a message that is sent repeatedly over a healthy link arrives",
+            Self::MessageSize => "the transport contract: a message of `Limits::max_message_bytes` arrives",
+            Self::Located => {
+                "transport contract 4: a message goes to its receiver's address, and an introduction only there"
+            }
+            Self::Removal => "`Transport::set_peers`: the messages that were sent to a removed peer still arrive",
+            Self::Confirmation => {
+                "`Transport::confirm_address`: it confirms the disk that is at the peer's address now, and no other one"
+            }
             Self::Workload => {
                 "`DatabaseHarness`: each batch of commands succeeds, and leads to a content that was not seen before"
             }

@@ -2,25 +2,29 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, HeartbeatResponse, PreVoteResponse};
+use raft_core::replica::Limits;
 use raft_core::storage::{Incarnation, LineageId};
-use raft_core::{Entry, LogIndex, Message, NodeId, Payload, Term};
+use raft_core::{Entry, LogIndex, Message, NodeId, Payload, Term, Transport};
+use raft_typed::codec;
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
 
 use super::{Clause, Violation, ensure};
 
+mod addresses;
+
 /// Gives the suite access to the transports of several servers.
+///
+/// If your transport needs an `Inbox`, run each one in a `TestInbox` from `raft-runtime`. The required methods check
+/// delivery, message sizes and senders. Implement [`endpoint`](Self::endpoint) and [`replace`](Self::replace) to check
+/// the rules about addresses too.
 pub trait TransportHarness {
     /// Pairs of sender and receiver to test.
     fn routes(&self) -> Vec<(NodeId, NodeId)>;
 
-    /// Message `number` of a route, different from all others. Override it if the transport can only send messages that
-    /// a real server produces.
-    #[doc(hidden)]
-    fn message(&mut self, from: NodeId, to: NodeId, number: u64) -> Message {
-        sample_message(from, to, number)
-    }
-
-    /// Passes a message to [`Transport::send`](raft_core::Transport::send) of server `by`.
+    /// Passes a message to [`Transport::send`] of server `by`, and flushes that transport.
     fn send(&mut self, by: NodeId, message: Message);
 
     /// Waits about a millisecond, and returns the messages that have arrived, each with its receiver.
@@ -40,6 +44,48 @@ pub trait TransportHarness {
     fn can_forge_sender(&self) -> bool {
         true
     }
+
+    /// The limits of your servers, which decide the size of the largest message. Default: the library's defaults.
+    fn limits(&self) -> Limits {
+        Limits::default()
+    }
+
+    /// Returns the transport of a server in the routes, with its address and its disk. The suite then calls
+    /// [`set_peers`](Transport::set_peers) itself. Default: `None`, so the harness has to connect the transports.
+    fn endpoint(&mut self, server: NodeId) -> Option<TransportEndpoint<'_>> {
+        let _ = server;
+        None
+    }
+
+    /// Whether the transport implements [`confirm_address`](Transport::confirm_address). Default: `true`.
+    fn confirms_addresses(&self) -> bool {
+        true
+    }
+
+    /// Starts a second process with this server's id and another disk, and returns whether it did. From then on, the
+    /// other methods refer to the new process. The old one keeps running, with its open connections.
+    ///
+    /// The new process may have a new address. For the stricter test, let new connections to the old address reach it,
+    /// as they would after a change in DNS. Default: `false`.
+    fn replace(&mut self, server: NodeId) -> bool {
+        let _ = server;
+        false
+    }
+
+    /// Returns the messages that have arrived at the [replaced](Self::replace) process. Default: none.
+    fn receive_replaced(&mut self) -> Vec<Message> {
+        Vec::new()
+    }
+}
+
+/// A server's transport, and the facts by which the other servers find it.
+pub struct TransportEndpoint<'a> {
+    /// The transport.
+    pub transport: &'a mut dyn Transport,
+    /// The address at which the other transports reach it.
+    pub address: String,
+    /// The disk that it reports when another transport [confirms](Transport::confirm_address) its address.
+    pub disk: Incarnation,
 }
 
 const BURST: u64 = 1_000;
@@ -47,11 +93,20 @@ const BURST: u64 = 1_000;
 /// Generous, because the machine may be busy.
 const SEND_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Calls of `receive` after which a message counts as lost.
-const RECEIVES_MAX: u32 = 20_000;
+/// A message that doesn't arrive is sent this often before it counts as lost.
+const SENDS_MAX: u32 = 100;
 
 /// Calls of `receive` after which a message is sent again.
-const RECEIVES_PER_SEND: u32 = 200;
+const RECEIVES_PER_SEND: usize = 200;
+
+/// A large message gets one more call of `receive` for this many bytes, so that its copies don't flood the link.
+const BYTES_PER_RECEIVE: usize = 4 << 10;
+
+/// The same as [`SENDS_MAX`] for a large message, whose attempts take longer.
+const LARGE_SENDS_MAX: u32 = 20;
+
+/// The limits of common RPC libraries lie between these sizes, so a violation shows which one is in the way.
+const LARGE_SIZES: [usize; 2] = [100 << 10, 1500 << 10];
 
 /// Calls of `receive` without a message after which the network counts as idle.
 const IDLE_RECEIVES: u32 = 20;
@@ -68,13 +123,19 @@ pub fn check_transport(harness: impl TransportHarness) -> Result<(), Violation> 
         Violation::new(Clause::Delivery, "TransportHarness::routes()", "at least one route", "none")
     })?;
     let mut traffic = Traffic { harness, sent: Vec::new(), forged: Vec::new(), number: 0 };
+    traffic.connect(&routes);
     type TransportTest<H> = fn(&mut Traffic<H>, &[(NodeId, NodeId)]) -> Result<(), Violation>;
-    let tests: [(&str, TransportTest<_>); 5] = [
+    let tests: [(&str, TransportTest<_>); 10] = [
         ("single messages on every route", Traffic::check_delivery),
         ("a burst that no server receives", Traffic::check_burst),
         ("single messages after the burst", Traffic::check_delivery),
         ("messages with a forged sender", Traffic::check_forged),
         ("single messages after forged ones", Traffic::check_delivery),
+        ("large messages on every route", Traffic::check_sizes),
+        ("single messages after large ones", Traffic::check_delivery),
+        ("the last message to a removed peer", Traffic::check_removal),
+        ("confirmations of an address", Traffic::check_confirmations),
+        ("a second process with the same id", Traffic::check_replacement),
     ];
     for (name, test) in tests {
         let result = test(&mut traffic, &routes);
@@ -116,6 +177,18 @@ fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
     Message { from, to, term, lineage: LineageId(!number), settings: number, from_incarnation, to_incarnation, body }
 }
 
+/// Returns bytes that can't be compressed.
+fn noise(len: usize) -> Bytes {
+    let mut bytes = vec![0; len];
+    ChaCha8Rng::seed_from_u64(0).fill(&mut bytes[..]);
+    bytes.into()
+}
+
+/// Describes a message without flooding the output with its data.
+fn excerpt(message: &Message) -> String {
+    format!("{message:?}").chars().take(1_000).collect()
+}
+
 struct Traffic<H> {
     harness: H,
     /// They may arrive at any later time.
@@ -129,7 +202,26 @@ struct Traffic<H> {
 impl<H: TransportHarness> Traffic<H> {
     fn next_message(&mut self, from: NodeId, to: NodeId) -> Message {
         self.number = self.number.saturating_add(1);
-        self.harness.message(from, to, self.number)
+        sample_message(from, to, self.number)
+    }
+
+    /// Returns an `AppendEntries` whose encoding has the length of `data`.
+    fn next_large_message(&mut self, from: NodeId, to: NodeId, data: &Bytes) -> Message {
+        let envelope = self.next_message(from, to);
+        let prev_log_index = LogIndex(self.number);
+        let with_command = |command| {
+            let entry = Entry { index: prev_log_index.next(), term: envelope.term, payload: Payload::Command(command) };
+            let append = AppendEntries {
+                prev_log_index,
+                prev_log_term: envelope.term,
+                prev_log_hash: None,
+                leader_commit: LogIndex(0),
+                entries: [entry].into(),
+            };
+            Message { body: Body::AppendEntries(append), ..envelope }
+        };
+        let header_bytes = codec::encoded_len(&with_command(Bytes::new()));
+        with_command(data.slice(header_bytes..))
     }
 
     fn send(&mut self, by: NodeId, message: Message) -> Result<(), Violation> {
@@ -175,7 +267,7 @@ impl<H: TransportHarness> Traffic<H> {
             }
             _ => {
                 let check = format!("message that server {receiver} has received");
-                Violation::new(Clause::Unaltered, check, "one that was sent", format_args!("{message:?}"))
+                Violation::new(Clause::Unaltered, check, "one that was sent", excerpt(message))
             }
         }
     }
@@ -184,27 +276,47 @@ impl<H: TransportHarness> Traffic<H> {
         for _ in 0..DELIVERIES {
             for (from, to) in routes {
                 let message = self.next_message(*from, *to);
-                self.sent.push(message.clone());
-                self.deliver(&message)?;
+                self.deliver(&message, SENDS_MAX, Clause::Delivery)?;
             }
         }
         Ok(())
     }
 
-    fn deliver(&mut self, message: &Message) -> Result<(), Violation> {
-        for attempt in 0..RECEIVES_MAX {
-            if attempt % RECEIVES_PER_SEND == 0 {
-                self.send(message.from, message.clone())?;
+    fn check_sizes(&mut self, routes: &[(NodeId, NodeId)]) -> Result<(), Violation> {
+        let largest = self.harness.limits().max_message_bytes();
+        let data = noise(largest);
+        for size in LARGE_SIZES.into_iter().filter(|size| *size < largest).chain([largest]) {
+            for (from, to) in routes {
+                let message = self.next_large_message(*from, *to, &data.slice(..size));
+                self.deliver(&message, LARGE_SENDS_MAX, Clause::MessageSize)?;
             }
-            if self.receive()?.contains(message) {
+        }
+        Ok(())
+    }
+
+    /// Sends a message until it arrives. If it doesn't, the transport violates `clause`.
+    fn deliver(&mut self, message: &Message, sends_max: u32, clause: Clause) -> Result<(), Violation> {
+        self.sent.push(message.clone());
+        for _ in 0..sends_max {
+            self.send(message.from, message.clone())?;
+            if self.arrives(message)? {
                 return Ok(());
             }
         }
-        let from = message.from;
-        let to = message.to;
-        let times = RECEIVES_MAX / RECEIVES_PER_SEND;
-        let check = format!("message from server {from} to server {to}, sent {times} times");
-        Err(Violation::new(Clause::Delivery, check, "it arrives", "it does not arrive"))
+        let Message { from, to, .. } = message;
+        let bytes = codec::encoded_len(message);
+        let check = format!("message of {bytes} bytes from server {from} to server {to}, sent {sends_max} times");
+        Err(Violation::new(clause, check, "it arrives", "it does not arrive"))
+    }
+
+    /// Waits for a message that was just sent, and returns whether it has arrived.
+    fn arrives(&mut self, message: &Message) -> Result<bool, Violation> {
+        for _ in 0..RECEIVES_PER_SEND + message.stored_bytes() / BYTES_PER_RECEIVE {
+            if self.receive()?.contains(message) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Contract 1.

@@ -15,7 +15,7 @@ fn the_core_has_layers() {
 #[test]
 fn the_runtime_has_layers() {
     let lower = ["system", "error", "executor", "options", "policy", "threads", "storage", "transport", "backup"];
-    let higher = ["inbox", "group", "event_loop", "handle", "test_cluster", "internals"];
+    let higher = ["inbox", "group", "event_loop", "handle", "test_cluster", "test_inbox", "internals"];
     check("../runtime/src", &[&lower[..], &higher].concat());
 }
 

@@ -6,7 +6,7 @@ use raft_core::machine::LogTime;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Queries;
+use crate::{LogPosition, Queries};
 
 /// A replicated type.
 ///
@@ -55,6 +55,12 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
 
     /// Applies a committed command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
+
+    /// Reports the position of the command that [`apply`](Self::apply) gets next. Store it if `apply` needs it.
+    /// Default: does nothing.
+    fn before_apply(&mut self, position: LogPosition) {
+        let _ = position;
+    }
 
     /// Returns the version that a command needs. The cluster refuses the command until that version is active. Default:
     /// [`VERSION`](Self::VERSION), so an upgraded server refuses all commands until the activation.

@@ -13,9 +13,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twox_hash::XxHash3_128;
 
-use super::encoding::{NO_REPLY, UNKNOWN, encode_into};
+use super::encoding::{NO_REPLY, UNKNOWN, is_too_large};
 use crate::value::hash::reply_hash;
-use crate::value::receive;
+use crate::value::{encoder, receive};
 
 /// The command digest of one state machine.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +44,8 @@ impl CommandDigest {
         self.hash == 0
     }
 
-    /// Decodes a command, applies it, records it, and returns its encoded reply. `apply` returns `None` if its database
-    /// has failed.
+    /// Decodes a command, applies it, records it, and returns its encoded reply, whatever its size. `apply` returns
+    /// `None` if its database has failed.
     pub(super) fn apply<C: DeserializeOwned, R: Serialize>(
         &mut self,
         command: &[u8],
@@ -62,7 +62,8 @@ impl CommandDigest {
             Some(reply) => self.encode_reply(&reply),
             None => Bytes::from_static(NO_REPLY),
         };
-        self.record(command, &reply);
+        // Every release records this placeholder for a large reply, so the limit must never change.
+        self.record(command, if is_too_large(&reply) { NO_REPLY } else { &reply });
         reply
     }
 
@@ -73,11 +74,11 @@ impl CommandDigest {
         self.hash = XxHash3_128::oneshot(&concatenate(self.hash, step));
     }
 
-    /// Returns the encoding of `reply`, or [`NO_REPLY`] if it is too large or cannot be serialized.
+    /// Returns the encoding of `reply`, or [`NO_REPLY`] if it cannot be serialized.
     fn encode_reply(&mut self, reply: &impl Serialize) -> Bytes {
         self.buffer.clear();
-        if encode_into(reply, &mut self.buffer).is_err() {
-            // Free the buffer, which a reply above the size limit has enlarged.
+        if encoder::append(reply, &mut self.buffer).is_err() {
+            // Free the buffer, which the first part of the reply may have enlarged.
             self.buffer = Vec::new();
             return Bytes::from_static(NO_REPLY);
         }

@@ -26,11 +26,11 @@ use raft_core::{Digest, LogIndex, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Queries;
 use super::command_digest::{self, CommandDigest};
-use super::encoding::NO_REPLY;
+use super::encoding::{NO_REPLY, limit_reply};
+use super::{LogPosition, Queries};
 use crate::codec;
-use crate::session::{SessionLimits, SessionTable};
+use crate::session::{SessionLimits, SessionTable, WriteKind};
 use crate::value::receive;
 
 mod metadata;
@@ -51,7 +51,7 @@ pub type MetadataRow = (u32, Vec<u8>);
 ///
 /// ```text
 ///   at the start                  metadata_rows; then has_data, if there are none
-///   for each transaction          begin; then migrate, advance and apply; then commit
+///   for each transaction          begin; then migrate, advance, before_apply and apply; then commit
 ///   before the log is compacted   flush
 ///   for a new or lagging server   snapshot on the leader, restore on that server
 ///   before an activation          flush, begin and migrate; then it drops the database, and opens it again
@@ -153,6 +153,12 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// count as a difference.
     fn checksum(&self) -> Result<u64, Cause> {
         Ok(0)
+    }
+
+    /// See [`Application::before_apply`](super::Application::before_apply). Called within the transaction.
+    fn before_apply(&mut self, position: LogPosition) -> Result<(), Cause> {
+        let _ = position;
+        Ok(())
     }
 
     /// See [`Application::version_of`](super::Application::version_of).
@@ -365,10 +371,20 @@ impl<D: Database> Connection<D> {
 /// [`DurableState::failure`] reports it.
 impl<D: Database> StateMachine for OnDisk<D> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
+        let apply = |command| {
+            let applied = self.connection.change(|database| {
+                database.before_apply((*at).into())?;
+                database.apply(command)
+            });
+            applied.ok()
+        };
         // The sessions filter out retries. The command digest decodes the operation, and encodes the reply.
-        self.sessions.apply(at, command, |operation| {
-            self.command_digest
-                .apply(operation, |command| self.connection.change(|database| database.apply(command)).ok())
+        self.sessions.apply(at, command, |operation, kind| {
+            let reply = self.command_digest.apply(operation, apply);
+            match kind {
+                WriteKind::InSession => limit_reply(reply),
+                WriteKind::Direct => reply,
+            }
         })
     }
 

@@ -1,10 +1,11 @@
 //! Encodes and decodes commands, queries, replies and initial states, and defines the reserved replies.
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::value::order::Order;
-use crate::value::{self, encoder, receive, send};
+use crate::value::{encoder, receive, send};
 use crate::{Application, state};
 
 /// A value that cannot be encoded or decoded.
@@ -46,11 +47,21 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
 
 /// Like [`encode`], but appends to `buffer`. After an error, `buffer` is unchanged.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), TypedError> {
-    append_limited(buffer, |buffer| encoder::append(value, buffer).map(drop))
+    let start = buffer.len();
+    let reason = match encoder::append(value, buffer) {
+        Ok(_) if buffer.len() - start <= ENCODED_BYTES_MAX => return Ok(()),
+        Ok(_) => TOO_LARGE.into(),
+        Err(error) => error.to_string(),
+    };
+    buffer.truncate(start);
+    Err(TypedError::Encode(reason))
 }
 
-/// Like [`encode`], but fails if the command would be decoded to another value. The servers would otherwise apply a
+/// Encodes a command or a query. Fails if it would be decoded to another value, because the servers would then apply a
 /// command that the caller never sent (fault A4).
+///
+/// Unlike [`encode`], this has no size limit. The server that accepts a command checks its own
+/// [limit](raft_core::replica::Limits::max_command_bytes).
 pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, TypedError> {
     encode_command_after(&[], command)
 }
@@ -81,28 +92,26 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
     }
 }
 
-/// Like [`encode_command`], but puts `prefix` before the command. The prefix does not count towards the size limit.
+/// Like [`encode_command`], but puts `prefix` before the command.
 pub(crate) fn encode_command_after<C: Serialize + DeserializeOwned>(
     prefix: &[u8],
     command: &C,
 ) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
     encoded.extend_from_slice(prefix);
-    append_limited(&mut encoded, |encoded| send::append(command, encoded))?;
+    send::append(command, &mut encoded).map_err(|error| TypedError::Encode(error.to_string()))?;
     Ok(encoded)
 }
 
-/// Runs `append` on `buffer`. If it fails, or appends more than [`ENCODED_BYTES_MAX`], this undoes it and returns an
-/// error.
-fn append_limited(buffer: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>) -> value::Result) -> Result<(), TypedError> {
-    let start = buffer.len();
-    let reason = match append(buffer) {
-        Ok(()) if buffer.len().saturating_sub(start) <= ENCODED_BYTES_MAX => return Ok(()),
-        Ok(()) => TOO_LARGE.into(),
-        Err(error) => error.to_string(),
-    };
-    buffer.truncate(start);
-    Err(TypedError::Encode(reason))
+/// Replaces a reply that is too large for a session by [`NO_REPLY`].
+#[inline]
+pub(crate) fn limit_reply(reply: Bytes) -> Bytes {
+    if is_too_large(&reply) { Bytes::from_static(NO_REPLY) } else { reply }
+}
+
+/// Whether sessions and the command digest record [`NO_REPLY`] instead of this reply.
+pub(crate) const fn is_too_large(reply: &[u8]) -> bool {
+    reply.len() > ENCODED_BYTES_MAX
 }
 
 /// The initial capacity of a command's buffer. Most commands fit, and then need only one allocation.
@@ -117,7 +126,7 @@ pub(crate) const INITIAL_STATE: u8 = 0xc1;
 /// The reply to a command or query that the server cannot decode.
 pub(crate) const UNKNOWN: &[u8] = &[0xc1];
 
-/// The reply in place of one that cannot be encoded.
+/// The reply in place of one that cannot be encoded, or is too large.
 pub(crate) const NO_REPLY: &[u8] = &[0xc1, 0xc1];
 
 /// The reply to commands and queries before the initial state.
@@ -126,8 +135,8 @@ pub(crate) const NO_INITIAL_STATE: &[u8] = &[0xc1, 0xc1, 0xc1];
 /// The reply to a query if the application has none.
 pub(crate) const NO_QUERIES: &[u8] = &[0xc1, 0xc1, 0xc1, 0xc1];
 
-/// The size limit of an encoded command, query, reply or initial state. Each must fit into a network frame of 4 MiB,
-/// together with its headers.
+/// The size limit of an encoded answer, an initial state, and a reply in a session or the command digest. Those replies
+/// are replicated state, so the limit must be the same in every release, and can't be an option.
 pub(crate) const ENCODED_BYTES_MAX: usize = 2 << 20;
 
 const TOO_LARGE: &str = "it is larger than 2 MiB";

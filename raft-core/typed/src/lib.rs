@@ -124,6 +124,7 @@ mod encoding;
 #[doc(hidden)]
 pub mod internals;
 mod machine;
+mod position;
 mod query;
 mod replicated;
 pub mod session;
@@ -134,5 +135,6 @@ pub use application::Application;
 pub use database::{Cause, Database, MetadataRow, OnDisk};
 pub use encoding::{TypedError, decode, encode, encode_command, encode_initial_state, encode_into};
 pub use machine::Typed;
+pub use position::LogPosition;
 pub use query::{Queries, Query};
 pub use replicated::{Raw, Replicated};

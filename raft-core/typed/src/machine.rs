@@ -9,7 +9,7 @@ use raft_core::machine::{CommandNeeds, FrozenState, LogTime, MachineUsage, Posit
 use raft_core::{Digest, LogIndex, StateMachine};
 
 use crate::command_digest::{self, CommandDigest};
-use crate::encoding::{INITIAL_STATE, NO_INITIAL_STATE};
+use crate::encoding::{INITIAL_STATE, NO_INITIAL_STATE, limit_reply};
 use crate::value::order::Order;
 use crate::value::receive;
 use crate::{Application, codec, state};
@@ -98,7 +98,11 @@ impl<A: Application> Typed<A> {
 }
 
 impl<A: Application> StateMachine for Typed<A> {
-    fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
+    fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
+        limit_reply(self.apply_direct(at, command))
+    }
+
+    fn apply_direct(&mut self, at: &Position, command: &[u8]) -> Bytes {
         self.state_hash.take();
         if let [INITIAL_STATE, state @ ..] = command {
             self.apply_initial_state(command, state);
@@ -108,7 +112,10 @@ impl<A: Application> StateMachine for Typed<A> {
         if self.lacks_initial_state() {
             return Bytes::from_static(NO_INITIAL_STATE);
         }
-        self.command_digest.apply(command, |command| Some(self.application.apply(command)))
+        self.command_digest.apply(command, |command| {
+            self.application.before_apply((*at).into());
+            Some(self.application.apply(command))
+        })
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {

@@ -55,6 +55,7 @@ use idle_order::IdleOrder;
 pub use limits::SessionLimits;
 use limits::TOTAL_REPLY_BYTES_MAX;
 pub use machine::Sessions;
+pub(crate) use machine::WriteKind;
 use stored::StoredSession;
 use stored_reply::StoredReply;
 

@@ -100,7 +100,9 @@ impl CachedConnection {
         };
         let response = match &mut self.kind {
             ConnectionKind::Exclusive(connection) => {
-                let Some(number) = connection.enqueue(body) else { return Some(too_large_response()) };
+                let Some(number) = connection.enqueue(body) else {
+                    return Some(too_large_response(info.frame_bytes_max));
+                };
                 self.timer.wait_until(until, postponed, exchange(connection, number)).await?.ok()
             }
             ConnectionKind::Shared(connection) => {

@@ -49,6 +49,8 @@ pub(super) struct ConnectionInfo {
     pub(super) round_trip: Duration,
     /// Whether the connection leads through another server.
     pub(super) is_tunnel: bool,
+    /// The longest frame that the server accepts.
+    pub(super) frame_bytes_max: usize,
     pub(super) activity: Mutex<Activity>,
 }
 
@@ -149,13 +151,14 @@ impl ClientConnection {
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
-        let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });
+        let frame_bytes_max = protocol_28::client_frame_bytes_max(version);
+        let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, frame_bytes_max, activity });
         Self { socket, frames, version, requests: RequestBuffer::default(), sent: 0, info }
     }
 
     /// Adds a request to the next flush. Returns its number, or `None` if it is too large.
     pub fn enqueue(&mut self, body: RequestBody<'_>) -> Option<u64> {
-        self.requests.add(body)
+        self.requests.add(body, self.info.frame_bytes_max)
     }
 
     /// Moves all frames of `requests` to the next flush.
@@ -282,10 +285,10 @@ impl Identity {
 
 impl RequestBuffer {
     /// Appends the frame of a request, and returns its number. Returns `None`, and adds nothing, if it is too large.
-    pub(crate) fn add(&mut self, body: RequestBody<'_>) -> Option<u64> {
+    pub(crate) fn add(&mut self, body: RequestBody<'_>, frame_bytes_max: usize) -> Option<u64> {
         let number = self.last_number.wrapping_add(1);
         let request = ClientRequest { number, body };
-        let fits = frame::encode_into(FrameKind::Request, &request, CLIENT_FRAME_BYTES_MAX, &mut self.unsent);
+        let fits = frame::encode_into(FrameKind::Request, &request, frame_bytes_max, &mut self.unsent);
         if !fits {
             return None;
         }
@@ -296,8 +299,8 @@ impl RequestBuffer {
 
 /// Returns the refusal of a request that does not fit into a frame. The client creates it itself, because a server
 /// would close the connection, and the outcome would seem unknown.
-pub(crate) fn too_large_response() -> ResponseBody {
-    let limit = u64::try_from(CLIENT_FRAME_BYTES_MAX).unwrap_or(u64::MAX);
+pub(crate) fn too_large_response(frame_bytes_max: usize) -> ResponseBody {
+    let limit = u64::try_from(frame_bytes_max).unwrap_or(u64::MAX);
     ResponseBody::Refused(Refusal::TooLarge { limit })
 }
 
@@ -337,7 +340,10 @@ mod tests {
             let identity = Identity { cluster: [7; 16], group: GroupId(0), client: 9, role: Role::Client, tls: None };
             let client = async {
                 let connected = ClientConnection::connect_through(&address, None, NodeId(2), &identity, || {}).await;
-                assert_eq!(connected.unwrap().receive().await.unwrap(), expected);
+                let mut connection = connected.unwrap();
+                assert_eq!(connection.receive().await.unwrap(), expected);
+                // Release 0.4.0 would close the connection, and the outcome would seem unknown.
+                assert_eq!(connection.enqueue(RequestBody::Submit(&vec![0; 4 << 20])).is_some(), far == 29);
             };
             timeout(PATIENCE, async { tokio::join!(client, servers) }).await.unwrap();
         }

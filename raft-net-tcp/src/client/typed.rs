@@ -47,6 +47,10 @@ impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwne
 
     /// Applies a command exactly once, also if the leader changes, and returns its reply.
     ///
+    /// The command can be as large as the server's [limit](raft_core::replica::Limits::max_command_bytes), but a reply
+    /// above 2 MiB is [lost](ClientError::ReplyLost). If you need the command's [position](crate::LogPosition), put it
+    /// in the reply.
+    ///
     /// # Errors
     /// The command was not applied, unless [`ClientError::is_unknown`] holds. Then it may have been, or may still be
     /// until this client's next write. `ReplyLost` counts as unknown too, although its command was certainly applied.

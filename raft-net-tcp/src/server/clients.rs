@@ -39,7 +39,7 @@ use super::{GroupEndpoint, TcpState, discard, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::link::Link;
 use crate::tls::Socket;
-use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
+use crate::wire::frame::{FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
 use crate::wire::protocol_28;
@@ -119,11 +119,12 @@ impl GroupEndpoint {
         let now = Instant::now();
         // A remote client can try another server, so its requests fail instead of waiting for a leader.
         let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
-        frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
+        let frame_bytes_max = protocol_28::client_frame_bytes_max(client.version);
+        frames.set_length_max(frame_bytes_max);
         let (input, output) = split(socket);
         let options = &endpoint.tcp.options;
         // Responses to clients have no artificial delay.
-        let queue = SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
+        let queue = SendQueue::new(Duration::ZERO, frame_bytes_max, options.connections.client_queue_bytes_max);
         let task = ClientTask {
             buffers: endpoint.tcp.buffers.share(),
             requester: endpoint.requester(client, address),

@@ -174,13 +174,13 @@ impl FrameKind {
     }
 }
 
-/// Limit for frames between servers. An `AppendEntries` message has about 1 MiB, plus at most a batch of 1 MiB and the
-/// largest command.
+/// Limit for frames between servers. It covers the [largest message](raft_core::replica::Limits::max_message_bytes)
+/// with commands of 6 MiB.
 pub const PEER_FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// Limit for requests and responses. The largest command of the key-value machine is a compare-and-swap with two values
-/// of 1.5 MiB.
-pub const CLIENT_FRAME_BYTES_MAX: usize = 4 << 20;
+/// Limit for requests and responses. The largest is a part of a backup, with 512 KiB of entries and then a command of
+/// 6 MiB. It must stay below the limit for servers, because the buffers tell the two kinds apart by their limits.
+pub const CLIENT_FRAME_BYTES_MAX: usize = 7 << 20;
 
 /// Limit for frames of the handshake. It is small, because the other side is not identified yet.
 pub const HANDSHAKE_FRAME_BYTES_MAX: usize = 512;
@@ -189,4 +189,4 @@ pub const HANDSHAKE_FRAME_BYTES_MAX: usize = 512;
 const PREFIX_BYTES: usize = 8;
 
 /// The fields `group` and `kind`, and so the smallest valid length.
-const GROUP_AND_KIND_BYTES: usize = 9;
+pub(super) const GROUP_AND_KIND_BYTES: usize = 9;

@@ -16,6 +16,7 @@ use raft_core::{Digest, LogIndex, NodeId, Term};
 use raft_typed::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
+use super::frame::{CLIENT_FRAME_BYTES_MAX, GROUP_AND_KIND_BYTES};
 use super::handshake::{HandshakeError, HandshakeRefusal, Hello};
 use super::protocol::{Response, ResponseBody};
 use super::status::{ServerDetails, ServerStatus};
@@ -23,6 +24,14 @@ use crate::link::Link;
 
 /// The version in a [`Hello`].
 pub(crate) const VERSION: u32 = 28;
+
+/// The limit for requests and responses. Release 0.4.0 closes the connection if it receives a longer frame.
+const FRAME_BYTES_MAX: usize = 4 << 20;
+
+/// Returns the limit for the frames between a client and a server that speak this version.
+pub(crate) const fn client_frame_bytes_max(version: u32) -> usize {
+    if version == VERSION { FRAME_BYTES_MAX } else { CLIENT_FRAME_BYTES_MAX }
+}
 
 /// Returns whether the acceptor refused `hello` because it only speaks protocol 28, so the dialer should try that.
 pub(crate) fn is_required(hello: &Hello, error: &HandshakeError) -> bool {
@@ -36,6 +45,12 @@ pub(crate) fn is_required(hello: &Hello, error: &HandshakeError) -> bool {
 /// Returns the value to send instead of `response` if protocol 28 has another layout for it.
 pub(crate) fn translate_response(response: &mut Response) -> Option<impl Serialize + use<>> {
     replace_new_errors(&mut response.body);
+    if matches!(response.body, ResponseBody::Blocks(..))
+        && GROUP_AND_KIND_BYTES + codec::encoded_len(response) > FRAME_BYTES_MAX
+    {
+        response.body =
+            ResponseBody::Denied("the log has an entry that is too large for this client: upgrade it".into());
+    }
     let (variant, old) = match &response.body {
         ResponseBody::Status(status) => (STATUS, OldBody::Status(StatusParts::of(status))),
         ResponseBody::ChangeTimedOut(status) => {
@@ -227,6 +242,16 @@ pub(crate) mod tests {
     /// Returns the body that a client of release 0.4.0 receives instead of this one.
     fn as_received(body: ResponseBody) -> ResponseBody {
         decode_response(&encode(body)).unwrap().body
+    }
+
+    #[test]
+    fn entries_that_exceed_the_old_frame_limit_are_denied() {
+        let blocks = |bytes| {
+            let payload = raft_core::Payload::Command(vec![7; bytes].into());
+            ResponseBody::Blocks(None, vec![raft_core::Entry { index: LogIndex(1), term: Term(1), payload }])
+        };
+        assert!(matches!(as_received(blocks(3 << 20)), ResponseBody::Blocks(..)));
+        assert!(matches!(as_received(blocks(4 << 20)), ResponseBody::Denied(reason) if reason.contains("upgrade")));
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod files;
 mod group_files;
 mod groups;
 mod init;
+mod large_commands;
 mod leader_hints;
 mod members;
 mod network_faults;

@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 
 use raft_core::error::{Fault, StorageError};
+use raft_core::status::{Readiness, Status};
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, GroupId, LogIndex};
 use tokio::sync::mpsc;
@@ -17,7 +18,7 @@ use tracing::warn;
 use crate::backup::file::{StreamEncoder, has_known_chain};
 use crate::backup::info::BackupInfo;
 use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, find_end, on_thread, save};
-use crate::error::Error;
+use crate::error::{Error, Rejection};
 use crate::handle::raft::Raft;
 use crate::inbox::Inbox;
 use crate::inbox::backup_snapshot::BackupSnapshot;
@@ -39,7 +40,8 @@ impl<A> Raft<A> {
     /// Only the owner can read the file. It gets its name after it has been read back and verified.
     ///
     /// # Errors
-    /// The file exists or cannot be written, or the leader does not respond in time. No file is left then.
+    /// The file exists or cannot be written, the leader does not respond in time, or this server is still
+    /// [catching up](BackupError::CatchingUp). No file is left then.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
         let source = LocalSource::new(&self.inbox);
         let path = path.as_ref().to_owned();
@@ -96,6 +98,18 @@ impl LocalSource {
         inspected.await.map_err(failed)?.map_err(|error| self.unreadable(&error))
     }
 
+    /// Converts the error of a request that has waited for the state machine. A timeout would blame the leader, so it's
+    /// replaced if this server is the one that is behind.
+    async fn explain(&self, error: Error) -> BackupError {
+        if matches!(error, Error::NotApplied(Rejection::Timeout))
+            && let Ok(status) = self.inbox.inspect(|server| server.status()).await
+            && is_catching_up(&status)
+        {
+            return BackupError::CatchingUp { server: status.id, applied: status.last_applied };
+        }
+        failed(error)
+    }
+
     /// Converts the error of a read into that of a backup.
     fn unreadable(&self, error: &StorageError) -> BackupError {
         match error {
@@ -112,7 +126,10 @@ impl BackupSource for LocalSource {
     }
 
     async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
-        let state = self.inbox.confirm().await.map_err(failed)?;
+        let state = match self.inbox.confirm().await {
+            Ok(state) => state,
+            Err(error) => return Err(self.explain(error).await),
+        };
         // A restore must be able to recompute the hash of the last entry. It cannot if the storage has its own kind of
         // hash.
         let is_verifiable = self.read(|server| Ok(has_known_chain(server.storage()))).await?;
@@ -142,12 +159,22 @@ impl BackupSource for LocalSource {
     }
 
     async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {
-        self.snapshot.chunk(&self.inbox, offset).await.map_err(failed)?.map_err(|error| self.unreadable(&error))
+        match self.snapshot.chunk(&self.inbox, offset).await {
+            Ok(chunk) => chunk.map_err(|error| self.unreadable(&error)),
+            Err(error) => Err(self.explain(error).await),
+        }
     }
 
     async fn entries(&mut self, first: LogIndex, last: LogIndex) -> Result<(Option<Digest>, Vec<Entry>), BackupError> {
         self.read(move |server| Ok((server.digest(first.prev()), server.entries(first, last)?.into_owned()))).await
     }
+}
+
+/// Whether a server has a leader, but still has to receive or apply committed entries.
+fn is_catching_up(status: &Status) -> bool {
+    // A server stays ready for a few seconds after it has fallen behind.
+    let has_unapplied_entries = status.leader.is_some() && status.last_applied < status.commit_index;
+    status.readiness == Readiness::CatchingUp || has_unapplied_entries
 }
 
 fn failed(error: Error) -> BackupError {

@@ -7,7 +7,7 @@ use std::fmt;
 
 use raft_core::Term;
 use raft_core::status::{RoleName, Status};
-use raft_typed::Replicated;
+use raft_typed::{LogPosition, Replicated};
 
 use crate::error::{Error, Rejection};
 use crate::handle::raft::Raft;
@@ -96,7 +96,15 @@ impl<A: Replicated> Leadership<A> {
     /// Those of [`Raft::write`]. After the term has ended, the command is refused as
     /// [`LeadershipLost`](raft_core::error::Refusal::LeadershipLost).
     pub fn write(&self, command: A::Command) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
-        self.raft.write_in(Some(self.term), command)
+        self.raft.write_in(Some(self.term), command, |_, reply| reply)
+    }
+
+    /// Like [`write`](Self::write), but also returns the command's position, as [`Raft::write_with_position`] does.
+    pub fn write_with_position(
+        &self,
+        command: A::Command,
+    ) -> impl Future<Output = Result<(LogPosition, A::Reply), Error>> + Send + use<A> {
+        self.raft.write_in(Some(self.term), command, |position, reply| (position, reply))
     }
 
     /// Waits until this server detects that it no longer leads in this term. A leader that is cut off from the majority

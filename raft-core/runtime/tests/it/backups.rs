@@ -14,7 +14,9 @@ use raft_runtime::{
 };
 use raft_suite::internals::short_hash;
 
-use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three, virtual_options};
+use crate::support::{
+    Command, HangingRead, Journal, PATIENCE, SHORT, isolate, journal, next, status, three, virtual_options, wait_until,
+};
 
 /// A database that fails after a number of commits.
 #[derive(Clone, Default)]
@@ -258,4 +260,24 @@ async fn the_backup_of_an_application_ends_before_a_command_that_has_panicked() 
     drop(status.wait_for(|status| status.as_ref().is_some_and(|it| it.last_applied == before_panic)).await.unwrap());
     assert!(leader.backup(&path).await.unwrap().may_be_old);
     assert_eq!(restored_journal(&path).await, [1]);
+}
+
+#[tokio::test]
+async fn a_backup_on_a_server_that_is_still_applying_its_log_names_that_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup");
+    let (_cluster, leader, follower) = three().await;
+    let read = HangingRead::begin(&follower).await;
+    leader.write(Command::Push(1)).await.unwrap();
+
+    // On a busy machine, the follower may be without a leader for a moment.
+    wait_until("the backup names the cause", async || {
+        let result = follower.with_timeout(SHORT).backup(&path).await;
+        drop(std::fs::remove_file(&path));
+        matches!(result, Err(BackupError::CatchingUp { server, .. }) if server == follower.id())
+    })
+    .await;
+
+    drop(read);
+    follower.backup(&path).await.unwrap();
 }

@@ -186,7 +186,7 @@ const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// of a shorter link is enough for 1 Gbit/s, and doubles with each round trip. More would flood a narrow link.
 const LONG_DELAY: Duration = Duration::from_millis(64);
 
-/// The log is quiet during a commit if it gets at most the smallest window divided by this: 48 KiB by default.
+/// The log is quiet during a commit if it gets at most the smallest window divided by this: 65 KiB by default.
 const QUIET_DIVISOR: usize = 32;
 
 /// A new burst begins when no command has been pending for this time.

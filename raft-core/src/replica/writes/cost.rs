@@ -48,11 +48,13 @@ pub(crate) struct PendingCost {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether to pass a write of this size to the replica now. Otherwise keep it until earlier ones are applied: it
     /// would be refused as [`Overloaded`](crate::error::Refusal::Overloaded), or would delay the
-    /// [urgent](CommandNeeds::is_urgent) commands behind it. A server that refuses all writes always has room.
+    /// [urgent](CommandNeeds::is_urgent) commands behind it. There is always room for a write that would be refused
+    /// anyway, because it's too large or because this server refuses all writes.
     #[must_use]
     pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
         let refuses_all = || self.is_halted() || self.blocked_at().is_some() || self.dispute().is_some();
-        (self.fits(bytes, needs) && !self.should_hold_back(needs)) || refuses_all()
+        let is_too_large = bytes > self.limits.max_command_bytes;
+        (self.fits(bytes, needs) && !self.should_hold_back(needs)) || is_too_large || refuses_all()
     }
 
     /// Whether a command stays within the limits for the [size](Limits::max_queued_bytes) of the unapplied commands,

@@ -8,10 +8,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_core::LogIndex;
 use raft_core::error::RestoreError;
 use raft_core::machine::{LogTime, SnapshotReader};
 use raft_typed::internals::reply_hash;
-use raft_typed::{Cause, Database, MetadataRow, encode};
+use raft_typed::{Cause, Database, LogPosition, MetadataRow, encode};
 
 use super::DatabaseHarness;
 use crate::{Clause, NEXT_STEP, Violation, ensure};
@@ -140,6 +141,8 @@ impl<H: DatabaseHarness> Run<H> {
         let mut replies = Vec::new();
         for number in first..first.saturating_add(BATCH_COMMANDS) {
             countdown.step();
+            let position = LogPosition { index: LogIndex(self.batch.into()), number: number - first };
+            self.call("before_apply", |database| database.before_apply(position))?;
             let command = self.harness.command(number);
             replies.push(reply_hash(&self.call("apply", |database| Ok(encode(&database.apply(command)?)?))?));
         }

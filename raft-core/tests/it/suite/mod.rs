@@ -1,4 +1,5 @@
 //! Tests of the conformance suites.
 
+mod addresses;
 mod catches;
 mod passes;

@@ -23,8 +23,8 @@ use crate::codec;
 /// Applies each command of a state machine exactly once.
 ///
 /// A client wraps each command of `M` in a session. A caller in the server's process needs none, and puts
-/// [`DIRECT_PREFIX`](super::DIRECT_PREFIX) before the command. Queries are those of `M`. The replies of `M` should not
-/// be larger than 2 MiB, because they are stored until the client acknowledges them.
+/// [`DIRECT_PREFIX`](super::DIRECT_PREFIX) before the command. Queries are those of `M`. The replies to clients should
+/// not be larger than 2 MiB, because they are stored until the client acknowledges them.
 ///
 /// The sessions are in memory, so `M` must be in memory too. [`OnDisk`](crate::OnDisk) stores its sessions in its
 /// database.
@@ -32,6 +32,15 @@ use crate::codec;
 pub struct Sessions<M> {
     sessions: SessionTable,
     machine: M,
+}
+
+/// How an operation was submitted, which decides whether its reply becomes part of the replicated state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WriteKind {
+    /// A remote client's session stores the reply.
+    InSession,
+    /// Only the caller gets the reply.
+    Direct,
 }
 
 /// Precedes the sessions in a snapshot. The snapshot of `M` follows them.
@@ -70,7 +79,10 @@ impl<M: StateMachine + Default> Default for Sessions<M> {
 
 impl<M: StateMachine> StateMachine for Sessions<M> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        self.sessions.apply(at, command, |operation| self.machine.apply(at, operation))
+        self.sessions.apply(at, command, |operation, kind| match kind {
+            WriteKind::InSession => self.machine.apply(at, operation),
+            WriteKind::Direct => self.machine.apply_direct(at, operation),
+        })
     }
 
     fn skip(&mut self, at: &Position, command: &[u8]) {
@@ -158,13 +170,18 @@ impl SessionTable {
     /// Applies an encoded [`SessionCommand`], and returns the encoded reply. `apply` receives its operation, unless the
     /// session refuses the write or has already applied it.
     #[inline]
-    pub(crate) fn apply(&mut self, at: &Position, command: &[u8], apply: impl FnOnce(&[u8]) -> Bytes) -> Bytes {
+    pub(crate) fn apply(
+        &mut self,
+        at: &Position,
+        command: &[u8],
+        apply: impl FnOnce(&[u8], WriteKind) -> Bytes,
+    ) -> Bytes {
         match decode_command(command) {
             Ok(SessionCommand::OpenSession { client, nonce }) => self.open(at, client, nonce),
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
-                self.apply_once(at, &request, acknowledged, || Some(apply(operation)))
+                self.apply_once(at, &request, acknowledged, || Some(apply(operation, WriteKind::InSession)))
             }
-            Ok(SessionCommand::Direct { operation }) => apply(operation),
+            Ok(SessionCommand::Direct { operation }) => apply(operation, WriteKind::Direct),
             // All servers must give the same reply, and the decoder's message may differ between releases.
             Err(_) => malformed("not a command"),
         }
