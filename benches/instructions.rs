@@ -102,7 +102,7 @@ fn run(command: &InstructionsCommand) -> Result<(), String> {
     Ok(())
 }
 
-fn commit(nodes: u32, batch: usize) -> Box<dyn FnMut()> {
+fn commit(nodes: u64, batch: usize) -> Box<dyn FnMut()> {
     let mut group = NodeGroup::new(nodes);
     Box::new(move || {
         group.propose(batch, 256);

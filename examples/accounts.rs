@@ -168,19 +168,19 @@ async fn move_group(group: u64) -> Result<(), ClientError> {
         error => Err(error),
     };
     let mut operator = client(group).operator();
-    operator.add_member(NodeId(NEW_SERVER), &address(NEW_SERVER)).await.map(drop).or_else(unless_done)?;
-    operator.remove_member(NodeId(first_leader(group))).await.map(drop).or_else(unless_done)
+    operator.add_member(NEW_SERVER.into(), &address(NEW_SERVER)).await.map(drop).or_else(unless_done)?;
+    operator.remove_member(first_leader(group).into()).await.map(drop).or_else(unless_done)
 }
 
 async fn wait_for_leaders(preferred: impl Fn(u64) -> u32) -> Result<(), ClientError> {
     println!("waiting for the preferred leaders");
-    let mut leaders = BTreeMap::<u32, Vec<u64>>::new();
+    let mut leaders = BTreeMap::<NodeId, Vec<u64>>::new();
     for group in 1..=GROUPS {
-        let server = NodeId(preferred(group));
+        let server = NodeId::from(preferred(group));
         while client(group).members().await?.leader != Some(server) {
             tokio::time::sleep(PAUSE).await;
         }
-        leaders.entry(server.0).or_default().push(group);
+        leaders.entry(server).or_default().push(group);
     }
     leaders.iter().for_each(|(server, groups)| println!("server {server} leads the groups {groups:?}"));
     Ok(())

@@ -188,7 +188,7 @@ async fn run(settings: Settings) -> Result<(), Cause> {
     options.tcp.tls = settings.tls.as_deref().map(Tls::from_files).transpose()?;
     let jobs = Jobs::new(Duration::from_secs(30));
 
-    let assume_stopped: Vec<NodeId> = settings.assume_stopped.into_iter().map(NodeId).collect();
+    let assume_stopped: Vec<NodeId> = settings.assume_stopped.into_iter().map(NodeId::from).collect();
     if let Some(backup) = settings.restore {
         options.restore(&backup, jobs, &assume_stopped).await?;
         println!("restored: start this server, start the others with --join, and add them");

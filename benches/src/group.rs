@@ -65,7 +65,7 @@ pub struct NodeGroup {
 impl NodeGroup {
     /// Creates the nodes and elects the leader.
     #[must_use]
-    pub fn new(nodes: u32) -> Self {
+    pub fn new(nodes: u64) -> Self {
         let meta = SnapshotMeta::genesis(Configuration::new((1..=nodes).map(NodeId)));
         let node = |id| Node::new(Config::new(NodeId(id)), DiscardingStorage(meta.clone())).unwrap();
         let nodes: Vec<_> = (1..=nodes).map(node).collect();
@@ -143,7 +143,7 @@ mod tests {
                 group.round();
             }
             group.drain();
-            assert_eq!(group.applied, 129 * u64::from(nodes));
+            assert_eq!(group.applied, 129 * nodes);
         }
     }
 

@@ -86,7 +86,7 @@ pub(crate) fn step_all(node: &mut Node<impl Storage>, event: Event) -> Vec<Messa
     sent
 }
 
-fn node(id: u32) -> Node<MemStorage> {
+fn node(id: u64) -> Node<MemStorage> {
     Node::new(Config::new(NodeId(id)), MemStorage::new(members(), Incarnation::UNKNOWN)).expect("a new node")
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod entry;
 pub(crate) mod error;
 pub(crate) mod event;
 pub(crate) mod founding;
+mod id_encoding;
 pub(crate) mod log_time;
 pub(crate) mod member;
 pub(crate) mod message;
@@ -30,10 +31,16 @@ pub(crate) mod version;
 
 /// Identifies a server, together with the [`Incarnation`] of its disk.
 ///
-/// It has only 32 bits, because each message contains two ids.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct NodeId(pub u32);
+/// Any number except 0 is a valid id. Only `u32` converts with `into`, so that an integer literal needs no suffix.
+/// Write `NodeId(id)` for a `u64`.
+///
+/// Release 0.4.0 can't read an id above `u32::MAX`, so a cluster [refuses](crate::error::Refusal::LargeId) to add one
+/// while it may still be rolled back.
+///
+/// With serde, an id is a number. The exception is an id above `u32::MAX` in a binary format, which becomes the pair
+/// `(0_u32, id)`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeId(pub u64);
 
 /// Identifies a *group*, one instance of Raft, among those of a process. A server with only one group uses 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -236,7 +243,7 @@ impl WriteId {
 
 impl From<u32> for NodeId {
     fn from(id: u32) -> Self {
-        Self(id)
+        Self(id.into())
     }
 }
 

@@ -206,7 +206,7 @@ mod tests {
 
     use super::*;
 
-    fn genesis(name: &str, voters: &[u32]) -> Genesis {
+    fn genesis(name: &str, voters: &[u64]) -> Genesis {
         let configuration = Configuration::new(voters.iter().copied().map(NodeId));
         Genesis::new(ClusterId::from_name(name), configuration)
     }
@@ -237,7 +237,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_genesis_can_be_decoded(name in ".{0,8}", group in 0_u64..3, lists in prop::array::uniform3(prop::collection::vec(0_u32..9, 1..5))) {
+        fn a_genesis_can_be_decoded(name in ".{0,8}", group in 0_u64..3, lists in prop::array::uniform3(prop::collection::vec(0_u64..9, 1..5))) {
             let [voters, outgoing, learners] = lists.map(|ids| ids.into_iter().map(NodeId).collect::<Vec<_>>());
             let configuration = Configuration::joint(voters, outgoing, learners);
             let genesis = Genesis { cluster: ClusterId::from_name(&name), group: GroupId(group), configuration };

@@ -236,6 +236,11 @@ impl StateMachine for KvMachine {
         true
     }
 
+    fn has_new_rules(&self) -> bool {
+        // Only version 2 has tombstones, and release 0.4.0 lacks that version.
+        self.store.tombstones.is_some()
+    }
+
     fn last_version_with_old_rules(&self) -> u32 {
         1
     }

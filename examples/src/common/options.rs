@@ -111,9 +111,8 @@ fn peer(text: &str) -> Result<(NodeId, String), String> {
 
 fn address_of_server(text: &str) -> Result<(NodeId, String), String> {
     let (id, address) = text.split_once('=').ok_or("write it as 4=127.0.0.1:9004")?;
-    let id: u16 =
-        id.trim().parse().ok().filter(|id| *id > 0).ok_or_else(|| format!("{id} is not a valid server id"))?;
-    Ok((NodeId(id.into()), host_and_port(address)?))
+    let id = id.trim().parse().ok().filter(|id| *id > 0).ok_or_else(|| format!("{id} is not a valid server id"))?;
+    Ok((NodeId(id), host_and_port(address)?))
 }
 
 pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
@@ -142,7 +141,7 @@ impl SharedArgs {
     #[must_use]
     pub fn members(&self) -> Vec<NodeId> {
         if self.peers.is_empty() {
-            return (1..=u32::from(self.servers)).map(NodeId).collect();
+            return (1..=u64::from(self.servers)).map(NodeId).collect();
         }
         self.peers().iter().map(|(id, _)| *id).collect()
     }
@@ -174,7 +173,10 @@ impl SharedArgs {
         if !self.peers.is_empty() {
             return Err(format!("--peers has no server {id}: also give its address with --advertise HOST:PORT"));
         }
-        let port = u16::try_from(id.0).ok().and_then(|id| self.base_port.checked_add(id)).ok_or_else(|| {
+        let offset = u16::try_from(id.0).map_err(|_| {
+            format!("server {id} has no default port, because its id is above 65535: list the servers with --peers")
+        })?;
+        let port = self.base_port.checked_add(offset).ok_or_else(|| {
             format!("--base-port {} is too high: the port of server {id} would be above 65535", self.base_port)
         })?;
         Ok(format!("127.0.0.1:{port}"))

@@ -18,8 +18,8 @@ use crate::common::values::{List, list};
 )]
 #[command(after_long_help = "Every option has an environment variable. For example, RAFT_DATA_DIR sets --data-dir.")]
 pub struct ServerArgs {
-    /// This server's id, from 1 to N. A server that you add later needs a higher id and --join
-    pub(crate) id: u16,
+    /// This server's id: 1 to N, or any id in --peers. A server that you add later needs a new id and --join
+    pub(crate) id: u64,
     /// Read options from a TOML file
     ///
     /// For example, the line data-dir = "/var/lib/raft" sets --data-dir. Command-line options and environment variables
@@ -53,9 +53,9 @@ pub struct ServerArgs {
     /// Prefer the server with this id as the leader [default: none]
     ///
     /// The preferred server takes over once it has been ready for 5 seconds. Use the same id on all servers.
-    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     #[arg(help_heading = "Cluster", hide_short_help = true)]
-    pub(crate) prefer_leader: Option<u32>,
+    pub(crate) prefer_leader: Option<u64>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// Allow unsecured connections from other machines
@@ -166,9 +166,9 @@ pub struct ServerArgs {
     /// Confirm that these unreachable servers are stopped
     ///
     /// Use this with --force-new-cluster or --restore, and only after you've made sure that the servers aren't running.
-    #[arg(long, value_name = "ID", value_parser = list(str::parse::<u32>))]
+    #[arg(long, value_name = "ID", value_parser = list(str::parse::<u64>))]
     #[arg(help_heading = "Recovery", hide_short_help = true)]
-    pub(crate) assume_stopped: Vec<List<u32>>,
+    pub(crate) assume_stopped: Vec<List<u64>>,
     /// Base port for naming clients in `failLink` and `fixLink`: client N is PORT + N
     #[arg(long, value_name = "PORT", default_value_t = 7000, help_heading = "Experiments", hide_short_help = true)]
     pub(crate) client_base_port: u16,

@@ -158,17 +158,17 @@ async fn change_link(args: &ServerArgs, server: &Server, port: u16, cut: bool) -
 
 /// Several servers of `--peers` may have the same port, on different machines. No link is meant then.
 fn link_of_port(args: &ServerArgs, members: &[MemberStatus], port: u16) -> Option<Link> {
-    let others = args.shared.peers().into_iter().filter(|(id, _)| id.0 != u32::from(args.id));
+    let others = args.shared.peers().into_iter().filter(|(id, _)| id.0 != args.id);
     let mut named = others.filter(|(_, address)| port_of(address).is_ok_and(|its| its == port));
     if let (Some((id, _)), None) = (named.next(), named.next()) {
         return Some(Link::Server(id));
     }
-    let is_server = |id: u16| {
-        let is_member = members.iter().any(|member| member.id.0 == u32::from(id));
-        is_member || args.shared.members().contains(&NodeId(u32::from(id))) || id == args.id
+    let is_server = |id: u64| {
+        let is_member = members.iter().any(|member| member.id.0 == id);
+        is_member || args.shared.members().contains(&NodeId(id)) || id == args.id
     };
-    match port.checked_sub(args.shared.base_port).filter(|id| is_server(*id)) {
-        Some(id) if id != args.id => Some(Link::Server(NodeId(u32::from(id)))),
+    match port.checked_sub(args.shared.base_port).map(u64::from).filter(|id| is_server(*id)) {
+        Some(id) if id != args.id => Some(Link::Server(NodeId(id))),
         Some(_) => None,
         None => {
             let client = port.checked_sub(args.client_base_port).filter(|id| (1..=CLIENT_MAX).contains(id));

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use raft_core::NodeId;
 use raft_net_tcp::Options;
 use raft_net_tcp::internals::port_of;
 
@@ -14,7 +15,7 @@ use crate::common::system;
 pub(super) fn options(args: &ServerArgs) -> Result<Options, String> {
     let ServerArgs { id, shared, .. } = args;
     shared.check_ids()?;
-    let mut options = Options::new(u32::from(*id), shared.addresses()?, args.data_dir.join(format!("server-{id}")));
+    let mut options = Options::new(NodeId(*id), shared.addresses()?, args.data_dir.join(format!("server-{id}")));
     let own_address = args.advertise.clone().map_or_else(|| shared.address(options.raft.id), Ok);
     let own_address = own_address.map_err(|error| if args.join { error } else { no_member(args) })?;
     let delay = Duration::from_millis(args.delay_ms);
@@ -27,7 +28,7 @@ pub(super) fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.cluster.clone_from(&shared.cluster);
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
-    raft.preferred_leader = args.prefer_leader.map(Into::into);
+    raft.preferred_leader = args.prefer_leader.map(NodeId);
     raft.client_threads = NonZeroUsize::new(args.client_threads.into()).unwrap_or(NonZeroUsize::MIN);
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
     raft.limits.max_state_bytes = memory::quota(args.quota_mib)?;

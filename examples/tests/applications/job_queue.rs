@@ -20,7 +20,7 @@ async fn an_unfinished_job_returns_to_a_waiting_worker_after_a_failover() {
     let timeout = Duration::from_secs(1);
     let cluster = TestCluster::start(3, move || Jobs::new(timeout)).await;
     let leader = cluster.leader().await;
-    let follower = cluster.server(leader.id().0 % 3 + 1).with_timeout(PATIENCE);
+    let follower = cluster.server(raft_core::NodeId(leader.id().0 % 3 + 1)).with_timeout(PATIENCE);
     let take = || job_queue::take(State(follower.clone()), takes(), Path("video".into()));
     let mut waiting = Box::pin(take());
     assert!(waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());

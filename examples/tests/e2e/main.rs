@@ -31,6 +31,7 @@ mod init;
 mod input;
 mod kills;
 mod kv_client;
+mod large_ids;
 mod leases;
 mod lineages;
 mod locks;

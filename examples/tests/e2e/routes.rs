@@ -80,7 +80,7 @@ fn c8_a_client_dials_the_addresses_of_members_only_if_it_was_given_one_of_them()
     options.cluster = "example".into();
     options.deadline = Duration::from_secs(3);
     let mut clients = addresses.map(|address| Client::new([(Client::ANY_SERVER, address)], options.clone()));
-    let other = NodeId(u32::from(follower) % 3 + 1);
+    let other = NodeId(u64::from(follower) % 3 + 1);
     for client in &mut clients {
         wait_until("the members", || runtime.block_on(client.statuses()).len() == 3);
     }

@@ -118,25 +118,6 @@ async fn write_with_retries(raft: &Raft<Files>, command: FileCommand) -> Result<
     Err(Error::OutcomeUnknown.into())
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-struct ServerIds {
-    /// Maps your ids to server ids. Entries are never removed, so a server id is never reused.
-    assigned: BTreeMap<u64, u32>,
-}
-
-impl Application for ServerIds {
-    type Command = u64;
-    type Reply = Option<u32>;
-
-    fn apply(&mut self, your_id: u64) -> Option<u32> {
-        if !self.assigned.contains_key(&your_id) {
-            let highest = self.assigned.values().max().unwrap_or(&0);
-            self.assigned.insert(your_id, highest.checked_add(1)?);
-        }
-        self.assigned.get(&your_id).copied()
-    }
-}
-
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Shop {
     orders: Vec<String>,
@@ -277,21 +258,6 @@ async fn an_upload_expires_after_its_writer_dies() -> Result<(), Cause> {
     assert_eq!(raft.write(append).await?, Err(UploadError::Expired));
     assert_eq!(raft.write(FileCommand::Commit { id, name: "lost".into(), size: 2 }).await?, Err(UploadError::Expired));
     assert_eq!(raft.read(|files| files.published.clone()).await?, BTreeMap::from([("kept".into(), b"ab".to_vec())]));
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn ids_with_the_same_low_bits_get_different_server_ids() -> Result<(), Error> {
-    let initial = || ServerIds { assigned: BTreeMap::from([(1 << 32, 1), (2 << 32, 2), (3 << 32, 3)]) };
-    let cluster = TestCluster::start(3, initial).await;
-    let (first, second) = tokio::try_join!(cluster.server(1).write(4 << 32), cluster.server(2).write(5 << 32))?;
-    assert!(matches!((first, second), (Some(4), Some(5)) | (Some(5), Some(4))));
-
-    // Asking again returns the same id, even through another server after a failure.
-    cluster.stop(1).await;
-    let raft = cluster.leader().await;
-    assert_eq!(raft.write(4 << 32).await?, first);
-    assert_eq!(raft.write(1 << 32).await?, Some(1));
     Ok(())
 }
 

@@ -45,7 +45,7 @@ pub use crate::start::Start;
 pub use crate::state::ClusterState;
 use crate::steps::Input;
 
-const SERVERS: u32 = 3;
+const SERVERS: u64 = 3;
 
 /// Limits of the exploration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -122,9 +122,9 @@ pub struct ClusterModel {
     /// The limits.
     pub bounds: Bounds,
     /// The initial voters.
-    pub initial_voters: &'static [u32],
+    pub initial_voters: &'static [u64],
     /// The voters after a membership change.
-    pub target_voters: &'static [u32],
+    pub target_voters: &'static [u64],
     /// The deliberate error.
     pub defect: Defect,
 }
@@ -286,9 +286,9 @@ impl ClusterModel {
         if self.start == Start::Empty {
             return true;
         }
-        let leads = |id: u32| self.start == Start::Established && id == 1;
-        let kind = |id: u32| (leads(id), self.initial_voters.contains(&id), self.target_voters.contains(&id));
-        let id = at as u32 + 1;
+        let leads = |id: u64| self.start == Start::Established && id == 1;
+        let kind = |id: u64| (leads(id), self.initial_voters.contains(&id), self.target_voters.contains(&id));
+        let id = at as u64 + 1;
         (1..id).all(|lower| kind(lower) != kind(id))
     }
 }

@@ -23,8 +23,8 @@ pub(crate) fn is_quorum(configuration: &Configuration, holds: impl Fn(NodeId) ->
 }
 
 pub(crate) fn quorums_meet(one: &Configuration, other: &Configuration) -> bool {
-    let sets = || 0_u32..1 << SERVERS;
-    let is_quorum = |of: &Configuration, set: u32| is_quorum(of, |id| set & (1 << (id.0 - 1)) != 0);
+    let sets = || 0_u64..1 << SERVERS;
+    let is_quorum = |of: &Configuration, set: u64| is_quorum(of, |id| set & (1 << (id.0 - 1)) != 0);
     sets().all(|a| !is_quorum(one, a) || sets().all(|b| a & b != 0 || !is_quorum(other, b)))
 }
 
@@ -32,8 +32,8 @@ pub(crate) fn quorums_meet(one: &Configuration, other: &Configuration) -> bool {
 mod tests {
     use super::*;
 
-    fn joint(voters: &[u32], outgoing: &[u32]) -> Configuration {
-        let ids = |list: &[u32]| list.iter().copied().map(NodeId).collect::<Vec<_>>();
+    fn joint(voters: &[u64], outgoing: &[u64]) -> Configuration {
+        let ids = |list: &[u64]| list.iter().copied().map(NodeId).collect::<Vec<_>>();
         Configuration::joint(ids(voters), ids(outgoing), [])
     }
 

@@ -37,7 +37,7 @@ impl ClusterModel {
     pub(crate) fn first_state(&self) -> ClusterState {
         let mut cluster: Cluster<ModelDisk> = Cluster::empty();
         for id in 1..=SERVERS {
-            cluster.add(self.config(id), self.empty_disk(Incarnation(id.into())));
+            cluster.add(self.config(id), self.empty_disk(Incarnation(id)));
         }
         if self.start != Start::Empty {
             self.establish(&mut cluster);
@@ -86,7 +86,7 @@ impl ClusterModel {
         }
     }
 
-    pub(crate) fn config(&self, id: u32) -> Config {
+    pub(crate) fn config(&self, id: u64) -> Config {
         let mut config = Config::new(NodeId(id));
         // With an election timeout of two ticks, the random generator has only one choice.
         config.election_timeout_ticks = 2;

@@ -95,7 +95,7 @@ impl ClusterModel {
             Input::Persist => Event::Persisted(node.storage_mut().persist(1)),
             Input::Crash(also) => return self.restart(&node, node.storage().clone().crash(also, self.defect)),
             Input::Wipe => {
-                let unused = Incarnation(u64::from(SERVERS) + 1);
+                let unused = Incarnation(SERVERS + 1);
                 let incarnation =
                     if self.defect == Defect::ReusesIncarnation { node.storage().incarnation() } else { unused };
                 return self.restart(&node, self.empty_disk(incarnation));

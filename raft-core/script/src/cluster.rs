@@ -17,12 +17,12 @@ pub const ELECTION_TIMEOUT: u32 = 15;
 pub const HEARTBEAT_INTERVAL: u32 = 3;
 
 /// A cluster whose node 1 has just become the leader of term 1.
-pub fn elected(voters: u32) -> Cluster {
+pub fn elected(voters: u64) -> Cluster {
     elected_with_spares(voters, voters)
 }
 
 /// Like [`elected`], but only the first nodes are members.
-pub fn elected_with_spares(voters: u32, nodes: u32) -> Cluster {
+pub fn elected_with_spares(voters: u64, nodes: u64) -> Cluster {
     let mut cluster = Cluster::with_spares(voters, nodes, 0);
     cluster.elect(1);
     cluster
@@ -30,7 +30,7 @@ pub fn elected_with_spares(voters: u32, nodes: u32) -> Cluster {
 
 /// Like [`elected_with_spares`]. The disks have the incarnations 10, 20, 30, …, and those of the voters are recorded.
 /// The founding takes term 1, so node 1 leads in term 2.
-pub fn started(voters: u32, nodes: u32) -> Cluster {
+pub fn started(voters: u64, nodes: u64) -> Cluster {
     let mut cluster = Cluster::with_incarnations(voters, nodes, 0);
     cluster.elect(1);
     cluster.run(6);
@@ -41,7 +41,7 @@ pub fn started(voters: u32, nodes: u32) -> Cluster {
 pub fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
     let mut cluster = Cluster::empty();
     for (terms, id) in logs.iter().zip(1..) {
-        let storage = storage(logs.len() as u32, terms, term);
+        let storage = storage(logs.len() as u64, terms, term);
         let mut config = Config::new(NodeId(id));
         config.max_inflight = 4;
         config.boot_id = Some(1);
@@ -51,24 +51,24 @@ pub fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
 }
 
 /// A storage with entries of these terms. Its current term is that of its last entry, and at least `term`.
-pub fn storage(voters: u32, terms: &[u64], term: u64) -> MemStorage {
+pub fn storage(voters: u64, terms: &[u64], term: u64) -> MemStorage {
     storage_on(Incarnation::UNKNOWN, voters, terms, term)
 }
 
 /// Like [`storage`], on this disk.
-pub fn storage_on(disk: Incarnation, voters: u32, terms: &[u64], term: u64) -> MemStorage {
+pub fn storage_on(disk: Incarnation, voters: u64, terms: &[u64], term: u64) -> MemStorage {
     let hard_state =
         HardState { current_term: Term(terms.last().copied().unwrap_or(0).max(term)), ..HardState::default() };
     MemStorage::new(Configuration::new((1..=voters).map(NodeId)), disk).with_log(hard_state, entries(terms)).unwrap()
 }
 
 /// The active configuration of a node.
-pub fn configuration(cluster: &Cluster, id: u32) -> Configuration {
+pub fn configuration(cluster: &Cluster, id: u64) -> Configuration {
     cluster.node(id).status().configuration
 }
 
 /// The configurations in the log of a node.
-pub fn configurations(cluster: &Cluster, id: u32) -> Vec<Configuration> {
+pub fn configurations(cluster: &Cluster, id: u64) -> Vec<Configuration> {
     cluster.node(id).storage().configurations().unwrap().into_iter().map(|(_, configuration)| configuration).collect()
 }
 
@@ -84,7 +84,7 @@ pub fn assert_disks_are_recorded(cluster: &Cluster) {
 }
 
 /// Node 1 commits a command that is durable only on these nodes. Later writes stay pending too.
-pub fn commit_on(cluster: &mut Cluster, durable: [u32; 2]) {
+pub fn commit_on(cluster: &mut Cluster, durable: [u64; 2]) {
     cluster.sync = false;
     cluster.propose(1, "x");
     cluster.settle();
@@ -93,7 +93,7 @@ pub fn commit_on(cluster: &mut Cluster, durable: [u32; 2]) {
 }
 
 /// The leader with the highest term.
-pub fn newest_leader(cluster: &Cluster) -> Option<u32> {
+pub fn newest_leader(cluster: &Cluster) -> Option<u64> {
     cluster.leaders().into_iter().max_by_key(|leader| cluster.term(*leader))
 }
 
@@ -108,8 +108,8 @@ pub fn entries(terms: &[u64]) -> Vec<Entry> {
 }
 
 /// A membership change without addresses.
-pub fn change(voters: &[u32], learners: &[u32], catch_up: bool) -> Event {
-    let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect();
+pub fn change(voters: &[u64], learners: &[u64], catch_up: bool) -> Event {
+    let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
     let voters = ids(voters);
     let learners = ids(learners);
     Event::ChangeMembership(MembershipChange { voters, learners, catch_up, addresses: Vec::new() })

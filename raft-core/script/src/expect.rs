@@ -120,7 +120,7 @@ fn sent(interpreter: &Interpreter, expected: &str) -> Result<(bool, String), Str
 /// not count.
 fn action(interpreter: &Interpreter, expected: &str) -> Result<(bool, String), String> {
     let (node, expected) = expected.split_once(' ').unwrap_or((expected, ""));
-    let node: u32 = number(node)?;
+    let node: u64 = number(node)?;
     let steps = interpreter.last_steps.iter().filter(|step| step.id == node);
     let actions: Vec<String> = steps
         .flat_map(|step| &step.actions)
@@ -141,7 +141,7 @@ fn progress(interpreter: &Interpreter, expected: &str) -> Result<(bool, String),
     let [node, follower, words @ ..] = &words[..] else {
         return Err("expected a leader and a follower: progress 1 2 match=4".to_owned());
     };
-    let follower = number::<u32>(follower)?;
+    let follower = number::<u64>(follower)?;
     let config = &interpreter.setup.config;
     let status = interpreter.cluster.node(interpreter.node(node)?).status();
     let progress = status.followers.iter().find(|(id, _)| id.0 == follower);
@@ -185,7 +185,7 @@ fn check_recovery(cluster: &mut Cluster) -> Result<(), String> {
 }
 
 /// Returns whether all members have applied the same commands as the leader, including the last one.
-fn is_up_to_date(cluster: &Cluster, leader: u32) -> bool {
+fn is_up_to_date(cluster: &Cluster, leader: u64) -> bool {
     let status = cluster.node(leader).status();
     let commands = &cluster.applied[leader as usize - 1];
     let members = status.configuration.members();

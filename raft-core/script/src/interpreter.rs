@@ -68,8 +68,8 @@ impl Interpreter {
     }
 
     /// Parses the id of an existing node.
-    pub fn node(&self, word: &str) -> Result<u32, String> {
-        let node: u32 = number(word)?;
+    pub fn node(&self, word: &str) -> Result<u64, String> {
+        let node: u64 = number(word)?;
         self.cluster.ids().find(|id| *id == node).ok_or_else(|| format!("there is no node {node}"))
     }
 
@@ -83,7 +83,7 @@ impl Interpreter {
                 }
             }
             ["timeout", nodes @ ..] if !nodes.is_empty() => {
-                let nodes: Vec<u32> = nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?;
+                let nodes: Vec<u64> = nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?;
                 self.expire_timers(&nodes);
             }
             ["forge", message @ ..] => {
@@ -132,7 +132,7 @@ impl Interpreter {
     }
 
     /// Executes a command whose first argument is a node.
-    fn change_node(&mut self, name: &str, node: u32, arguments: &[&str]) -> Result<(), String> {
+    fn change_node(&mut self, name: &str, node: u64, arguments: &[&str]) -> Result<(), String> {
         match (name, arguments) {
             ("elect", []) => {
                 self.cluster.elect(node);
@@ -174,7 +174,7 @@ impl Interpreter {
 
     /// Lets time pass until the election timers of these nodes have expired. The clocks of the others stop just before their own
     /// timers would expire, and those of leaders do not advance.
-    fn expire_timers(&mut self, nodes: &[u32]) {
+    fn expire_timers(&mut self, nodes: &[u64]) {
         let ticks_left = |cluster: &Cluster, id| {
             let (elapsed, timeout) = cluster.node(id).election_timer();
             timeout.saturating_sub(elapsed)
@@ -263,7 +263,7 @@ impl Interpreter {
     }
 
     /// Restarts a node with its durable state and the oldest `surviving` pending writes.
-    fn restart(&mut self, node: u32, surviving: usize) {
+    fn restart(&mut self, node: u64, surviving: usize) {
         self.cluster.crash(node, surviving);
         let restarted = self.cluster.node(node);
         let status = restarted.status();
@@ -306,7 +306,7 @@ fn unknown(command: &str) -> String {
 
 /// Completes the restoration of the snapshot at `index`, or of the current one if `index` is 0. Without such a request
 /// from the node, only the event is sent.
-fn report_restored(cluster: &mut Cluster, node: u32, index: LogIndex) {
+fn report_restored(cluster: &mut Cluster, node: u64, index: LogIndex) {
     let receiving = cluster.node(node).status().receiving.map(|(index, _)| index);
     let index = if index == LogIndex(0) { receiving.unwrap_or(index) } else { index };
     let request = cluster.notices.iter().rev().find_map(|(id, notice)| match notice {
@@ -320,7 +320,7 @@ fn report_restored(cluster: &mut Cluster, node: u32, index: LogIndex) {
 }
 
 /// Gives an event to a node. Checks that proposals and membership changes get exactly one reply, in the same step.
-fn step(cluster: &mut Cluster, node: u32, event: Event) {
+fn step(cluster: &mut Cluster, node: u64, event: Event) {
     let is_reply: fn(&Action) -> bool = match &event {
         Event::Propose(_) => |action| matches!(action, Action::ProposalAppended { .. } | Action::ProposalRefused(_)),
         Event::ChangeMembership(_) => |action| {

@@ -34,7 +34,7 @@ pub fn parse_message(text: &str) -> Result<Message, String> {
 }
 
 /// `1->2`.
-pub fn parse_link(text: &str) -> Result<(u32, u32), String> {
+pub fn parse_link(text: &str) -> Result<(u64, u64), String> {
     let (from, to) =
         text.split_once("->").ok_or_else(|| format!("invalid link \"{text}\": expected for example 1->2"))?;
     Ok((number(from)?, number(to)?))
@@ -410,7 +410,7 @@ pub fn terse(value: &impl Debug) -> String {
 }
 
 /// `1,2,3` or `none`.
-pub fn numbers(text: &str) -> Result<Vec<u32>, String> {
+pub fn numbers(text: &str) -> Result<Vec<u64>, String> {
     if text == "none" { Ok(Vec::new()) } else { text.split(',').map(number).collect() }
 }
 

@@ -133,7 +133,7 @@ impl Play {
         }
     }
 
-    fn write(&mut self, id: u32) -> Result<Vec<Sentence>, String> {
+    fn write(&mut self, id: u64) -> Result<Vec<Sentence>, String> {
         if self.writes >= WRITES_MAX {
             return Err(format!("a play has at most {WRITES_MAX} writes"));
         }
@@ -143,7 +143,7 @@ impl Play {
         Ok(vec![self.observe(id, &format!("propose {id} {command}"))?.write(&command)])
     }
 
-    fn get(&mut self, id: u32) -> Result<Vec<Sentence>, String> {
+    fn get(&mut self, id: u64) -> Result<Vec<Sentence>, String> {
         let read = self.clients.gets() + 1;
         Ok(self.observe(id, &format!("read {id} r{read}"))?.get(self.clients.key()))
     }
@@ -189,7 +189,7 @@ impl Play {
         Ok(events)
     }
 
-    fn running_server(&self, word: &str) -> Result<u32, String> {
+    fn running_server(&self, word: &str) -> Result<u64, String> {
         let id = self.interpreter.node(word)?;
         if self.cluster().down.contains(&id) { Err(format!("server {id} has crashed")) } else { Ok(id) }
     }
@@ -199,7 +199,7 @@ impl Play {
     }
 
     /// Executes a command, and returns its effect on the one server that it concerns.
-    fn observe(&mut self, id: u32, command: &str) -> Result<Transition, String> {
+    fn observe(&mut self, id: u64, command: &str) -> Result<Transition, String> {
         let before = ServerState::of(self.cluster(), id);
         self.execute(command)?;
         let actions = self.interpreter.last_steps.iter().flat_map(|step| &step.actions);

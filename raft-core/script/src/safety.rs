@@ -27,7 +27,7 @@ pub struct Safety {
     /// Disks that were replaced. Their acknowledgements were right when they were sent.
     lost: Vec<BufferedStorage>,
     /// Unanswered reads, with the commit index of the cluster when each began.
-    reads: BTreeMap<(u32, ReadId), LogIndex>,
+    reads: BTreeMap<(u64, ReadId), LogIndex>,
     /// The configuration of each node after the last step.
     configurations: BTreeMap<NodeId, Configuration>,
     /// Pairs of configurations, as bytes, whose quorums are known to intersect.
@@ -66,7 +66,7 @@ impl StepObserver<BufferedStorage> for Safety {
     fn step(&mut self, nodes: &mut [TestNode], position: usize, event: Event) -> Vec<Action> {
         if let Event::Read(read) = event {
             let committed = nodes.iter().map(Node::commit_index).max().unwrap_or_default();
-            self.reads.insert((position as u32 + 1, read), committed);
+            self.reads.insert((position as u64 + 1, read), committed);
         }
         nodes[position].step(event)
     }

@@ -10,19 +10,19 @@ use crate::cluster::{Cluster, storage_on};
 use crate::notation::number;
 
 pub struct Setup {
-    nodes: u32,
-    voters: u32,
+    nodes: u64,
+    voters: u64,
     seed: u64,
     /// The configuration that all nodes share, except for their ids and seeds.
     pub config: Config,
     /// For each node, the terms of its entries and its term.
-    logs: BTreeMap<u32, (Vec<u64>, u64)>,
+    logs: BTreeMap<u64, (Vec<u64>, u64)>,
     committed: u64,
     incarnations: bool,
 }
 
 impl Setup {
-    pub fn new(nodes: u32, voters: u32) -> Self {
+    pub fn new(nodes: u64, voters: u64) -> Self {
         let mut config = Config::new(NodeId(1));
         config.max_inflight = 4;
         config.boot_id = Some(1);
@@ -59,9 +59,9 @@ impl Setup {
         }
         let mut cluster = Cluster::empty();
         for id in 1..=self.nodes {
-            let seed = self.seed.wrapping_mul(101).wrapping_add(u64::from(id));
+            let seed = self.seed.wrapping_mul(101).wrapping_add(id);
             let (terms, term) = self.logs.get(&id).cloned().unwrap_or_default();
-            let incarnation = Incarnation(if self.incarnations { u64::from(id) * 10 } else { 0 });
+            let incarnation = Incarnation(if self.incarnations { id * 10 } else { 0 });
             let mut config = self.config.clone();
             config.id = NodeId(id);
             config.seed = seed;

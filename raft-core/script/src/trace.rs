@@ -41,7 +41,7 @@ pub fn lines(step: &Step, before: &Status, config: &Config, detail: Detail) -> V
     lines
 }
 
-fn action_line(id: u32, action: &Action, detail: Detail) -> Option<String> {
+fn action_line(id: u64, action: &Action, detail: Detail) -> Option<String> {
     match action {
         Action::Send(_) | Action::Persist(_) | Action::Apply { .. } if detail == Detail::Changes => None,
         Action::Send(message) => Some(notation::message(message)),

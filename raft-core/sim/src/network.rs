@@ -18,7 +18,7 @@ use raft_core::storage::Incarnation;
 use raft_core::{Message, NodeId, Transport};
 use smallvec::SmallVec;
 
-use crate::plan;
+use crate::plan::{self, number_of};
 use crate::time::{Rng, Time, between, chance, exponential};
 
 mod faults;
@@ -90,7 +90,7 @@ impl Network {
 
     pub(crate) fn transmit_message(&mut self, now: Time, message: &Message) -> Arrivals {
         let is_control = self.shape.has_control_lane && !message.carries_data();
-        self.transmit_on(is_control, now, message.from.0, message.to.0, wire_bytes(message))
+        self.transmit_on(is_control, now, number_of(message.from), number_of(message.to), wire_bytes(message))
     }
 
     /// The time that a link needs to send this number of bytes.

@@ -21,6 +21,7 @@ mod steady;
 pub(crate) use fault::FaultCategory;
 pub use fault::{FaultTarget, InjectedFault};
 pub(crate) use hosting::Hosting;
+pub(crate) use shape::number_of;
 pub use shape::{ClusterShape, FirstStart, NetworkProfile};
 pub(crate) use shape::{DiskProfile, ServerLimits, SteadyLoad};
 

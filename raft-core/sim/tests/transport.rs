@@ -24,7 +24,7 @@ impl Simulated {
         Self {
             now: Time::ZERO,
             network: Network::new(shape, SERVERS, rng(1, "network")),
-            outboxes: (1..=SERVERS).map(|id| Outbox::new(NodeId(id))).collect(),
+            outboxes: (1..=SERVERS).map(|id| Outbox::new(id.into())).collect(),
             under_way: BTreeMap::new(),
             carried: 0,
         }
@@ -33,8 +33,8 @@ impl Simulated {
     fn carry(&mut self) {
         for outbox in &mut self.outboxes {
             for message in outbox.drain() {
-                let from = message.from.0;
-                let to = message.to.0;
+                let from = message.from.0 as u32;
+                let to = message.to.0 as u32;
                 let bytes = wire_bytes(&message);
                 for at in self.network.transmit(self.now, from, to, bytes) {
                     self.carried += 1;
@@ -59,7 +59,7 @@ impl TransportHarness for Simulated {
         self.now = self.now + Time::millis(1);
         let later = self.under_way.split_off(&(self.now + Time::micros(1), 0));
         let arrived = std::mem::replace(&mut self.under_way, later).into_values();
-        arrived.map(|message| (message.to, message)).filter(|(to, _)| to.0 <= SERVERS).collect()
+        arrived.map(|message| (message.to, message)).filter(|(to, _)| *to <= SERVERS.into()).collect()
     }
 
     fn unknown_server(&self) -> Option<NodeId> {

@@ -135,7 +135,7 @@
 //!
 //! impl Cluster {
 //!     /// Gives an event to a server, and then handles everything that follows from it.
-//!     fn step(&mut self, id: u32, event: Event) {
+//!     fn step(&mut self, id: u64, event: Event) {
 //!         let mut events = std::collections::VecDeque::from([(id, event)]);
 //!         while let Some((id, event)) = events.pop_front() {
 //!             for action in self.node(id).step(event) {
@@ -161,12 +161,12 @@
 //!     }
 //!
 //!     /// Returns the term of each entry in a server's log.
-//!     fn terms(&mut self, id: u32) -> Vec<u64> {
+//!     fn terms(&mut self, id: u64) -> Vec<u64> {
 //!         let log = self.node(id).storage();
 //!         (1..=log.last_index().0).map(|index| log.term(LogIndex(index)).unwrap().0).collect()
 //!     }
 //!
-//!     fn node(&mut self, id: u32) -> &mut Node<MemStorage> {
+//!     fn node(&mut self, id: u64) -> &mut Node<MemStorage> {
 //!         &mut self.nodes[id as usize - 1]
 //!     }
 //! }

@@ -135,6 +135,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.reply(request, outcome);
         } else if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
+        } else if change.ids().contains(&NodeId(0)) {
+            self.reply(request, Outcome::Refused(Refusal::ZeroId));
         } else if self.members.requests.len() >= REQUESTS_MAX {
             self.reply(request, Outcome::Refused(Refusal::Overloaded));
         } else {
@@ -389,7 +391,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let response = self.respond(id, false, &attempt);
             return self.on_response(id, &response);
         }
-        self.send_to_leader(&Content::Request(attempt));
+        match attempt.change.ids().into_iter().find(|id| id.is_large()) {
+            // A server with a large id can't talk to release 0.4.0 anyway, and may have no leader until it is added.
+            Some(large) if !id.is_large() && !self.has_left_0_4() => self.send_attempt_with_large_id(attempt, large),
+            _ => self.send_to_leader(&Content::Request(attempt)),
+        }
     }
 
     /// Sends a request to the leader. A server without one asks all peers.

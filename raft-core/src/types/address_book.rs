@@ -168,7 +168,7 @@ impl AddressBook {
     ///
     /// | bytes | content |
     /// |---|---|
-    /// | 4 | its id |
+    /// | 4 or 12 | its id (`id_encoding.rs`) |
     /// | 8 | `since` |
     /// | 1 | `is_member` |
     /// | 8 | the log entry of the chosen address; all bits are set if it is from the list |
@@ -177,7 +177,7 @@ impl AddressBook {
         let mut bytes = Vec::new();
         for (id, BookEntry { listed, chosen, since, is_member }) in &self.0 {
             let added_at = if let AddressSource::Log(index) = chosen.source { index.0 } else { u64::MAX };
-            bytes.put_u32_le(id.0);
+            id.encode_into(&mut bytes);
             bytes.put_u64_le(since.0);
             bytes.put_u8((*is_member).into());
             bytes.put_u64_le(added_at);
@@ -192,7 +192,7 @@ impl AddressBook {
     fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let mut book = Self::default();
         while !bytes.is_empty() {
-            let id = NodeId(bytes.try_get_u32_le().ok()?);
+            let id = NodeId::decode(&mut bytes)?;
             let since = LogIndex(bytes.try_get_u64_le().ok()?);
             let is_member = bytes.try_get_u8().ok()? != 0;
             let source = match bytes.try_get_u64_le().ok()? {
@@ -237,7 +237,7 @@ mod tests {
         Configuration::new([NodeId(1), PEER]).with_address(PEER, address).with_added_at(PEER, LogIndex(index))
     }
 
-    fn restart(book: &AddressBook, listed: &[(u32, &str)], members: &Configuration) -> AddressBook {
+    fn restart(book: &AddressBook, listed: &[(u64, &str)], members: &Configuration) -> AddressBook {
         let list = listed.iter().map(|(id, address)| (NodeId(*id), String::from(*address))).collect();
         let mut book = AddressBook::open(&book.to_bytes(), &list);
         book.drop_unlisted(&list, members);

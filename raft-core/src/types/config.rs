@@ -176,7 +176,7 @@ impl Config {
             max_chunk_bytes: 256 << 10,
             tail_entries: u64::MAX,
             tail_bytes: 64 << 20,
-            seed: u64::from(id.0),
+            seed: id.0,
             boot_id: None,
             is_initial_member: true,
             joins_after_loss: false,
@@ -197,6 +197,10 @@ impl Config {
     /// # Errors
     /// The first invalid field.
     pub fn validate(&self) -> Result<(), ConfigError> {
+        // The encodings use zero for "no server".
+        if self.id == NodeId(0) {
+            return Err(ConfigError::Zero { name: "id" });
+        }
         // With heartbeats as rare as the timeout, followers would start elections against a working leader.
         if self.heartbeat_ticks == 0 || self.heartbeat_ticks >= self.election_timeout_ticks {
             return Err(ConfigError::Timeouts {
@@ -270,6 +274,11 @@ mod tests {
         assert_eq!([1, 15].map(with), [Ok(()), Ok(())]);
         assert_eq!(with(0), Err(ConfigError::Drift { drift: 0, election: 15 }));
         assert_eq!(with(16), Err(ConfigError::Drift { drift: 16, election: 15 }));
+    }
+
+    #[test]
+    fn the_id_zero_is_refused() {
+        assert_eq!(Config::new(NodeId(0)).validate(), Err(ConfigError::Zero { name: "id" }));
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub enum ConfigError {
         /// The election timeout, in ticks.
         election: u32,
     },
-    /// A limit is zero.
+    /// The id or a limit is zero.
     #[error("{name} must be at least 1")]
     Zero {
         /// The field.

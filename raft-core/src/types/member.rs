@@ -108,12 +108,12 @@ impl Configuration {
         self.details.binary_search_by_key(&id, |(member, _)| *member)
     }
 
-    /// Encodes the configuration. All numbers are little-endian.
+    /// Encodes the configuration. All numbers are little-endian. An id is a `u32`, or else a zero `u32` and a `u64`.
     ///
     /// ```text
-    /// 3 lists (voters, outgoing voters, learners):  count u32, then ids u32
+    /// 3 lists (voters, outgoing voters, learners):  count u32, then ids
     /// only if any member has details:               count u32, then for each:
-    ///                                               id u32, incarnation u64, added at u64,
+    ///                                               id, incarnation u64, added at u64,
     ///                                               address length u32, address (UTF-8)
     /// ```
     #[must_use]
@@ -123,13 +123,13 @@ impl Configuration {
         let mut bytes = Vec::new();
         for ids in [&self.voters, &self.voters_outgoing, &self.learners] {
             bytes.extend(count(ids.len()));
-            bytes.extend(ids.iter().flat_map(|id| id.0.to_le_bytes()));
+            ids.iter().for_each(|id| id.encode_into(&mut bytes));
         }
         if !self.details.is_empty() {
             bytes.extend(count(self.details.len()));
         }
         for (id, member) in &self.details {
-            bytes.extend(id.0.to_le_bytes());
+            id.encode_into(&mut bytes);
             bytes.extend(member.incarnation.0.to_le_bytes());
             bytes.extend(member.added_at.0.to_le_bytes());
             bytes.extend(count(member.address.len()));
@@ -146,14 +146,14 @@ impl Configuration {
         let mut ids = || {
             let count = rest.try_get_u32_le().ok()?;
             // A wrong count ends with an error, before it can allocate memory.
-            (0..count).map(|_| rest.try_get_u32_le().ok().map(NodeId)).collect::<Option<Vec<_>>>()
+            (0..count).map(|_| NodeId::decode(&mut rest)).collect::<Option<Vec<_>>>()
         };
         let mut configuration = Self::joint(ids()?, ids()?, ids()?);
 
         // The count is left out if no member has details.
         let detailed_members = if rest.is_empty() { 0 } else { rest.try_get_u32_le().ok()? };
         for _ in 0..detailed_members {
-            let id = NodeId(rest.try_get_u32_le().ok()?);
+            let id = NodeId::decode(&mut rest)?;
             let incarnation = Incarnation(rest.try_get_u64_le().ok()?);
             let added_at = LogIndex(rest.try_get_u64_le().ok()?);
             let length = usize::try_from(rest.try_get_u32_le().ok()?).ok()?;
@@ -186,8 +186,9 @@ mod tests {
     const C: NodeId = NodeId(3);
 
     fn any_configuration() -> impl Strategy<Value = Configuration> {
-        let ids = |count| prop::collection::vec((0_u32..9).prop_map(NodeId), count);
-        let details = prop::collection::vec((0_u32..9, 0_u64..3, "[a-zé:]{0,3}"), 0..6);
+        let id = || (0_u64..9, prop::sample::select(&[0, 32, 60][..])).prop_map(|(id, shift)| id << shift);
+        let ids = |count| prop::collection::vec(id().prop_map(NodeId), count);
+        let details = prop::collection::vec((id(), 0_u64..3, "[a-zé:]{0,3}"), 0..6);
         (ids(1..5), ids(0..3), ids(0..3), details).prop_map(|(voters, outgoing, learners, details)| {
             details.into_iter().fold(
                 Configuration::joint(voters, outgoing, learners),

@@ -235,7 +235,7 @@ mod tests {
     }
 
     fn ids() -> impl Strategy<Value = Vec<NodeId>> {
-        prop::collection::vec((0_u32..9).prop_map(NodeId), 0..9)
+        prop::collection::vec((0_u64..9).prop_map(NodeId), 0..9)
     }
 
     proptest! {

@@ -45,13 +45,13 @@ pub struct Cluster<S = BufferedStorage, O = ()> {
     /// Messages that are not delivered yet, oldest first.
     pub network: Vec<Message>,
     /// Links that lose all messages: sender and receiver.
-    pub cut: Vec<(u32, u32)>,
+    pub cut: Vec<(u64, u64)>,
     /// Nodes that have crashed.
-    pub down: BTreeSet<u32>,
+    pub down: BTreeSet<u64>,
     /// Whether writes become durable at the end of each step, without [`persist`](Self::persist).
     pub sync: bool,
     /// Nodes that always need [`persist`](Self::persist).
-    pub hanging: BTreeSet<u32>,
+    pub hanging: BTreeSet<u64>,
     /// Whether the state machines work immediately.
     pub apply: bool,
     /// The commands that each node has applied.
@@ -59,7 +59,7 @@ pub struct Cluster<S = BufferedStorage, O = ()> {
     /// Reasons of refused proposals.
     pub refusals: Vec<Refusal>,
     /// All other actions, with their node.
-    pub notices: Vec<(u32, Action)>,
+    pub notices: Vec<(u64, Action)>,
     /// Every step since the test has last emptied this list. `None` records nothing.
     pub steps: Option<Vec<ClusterStep>>,
     /// Maximum number of steps. The cluster then panics, so that a test that waits in vain does not hang.
@@ -75,7 +75,7 @@ pub struct Cluster<S = BufferedStorage, O = ()> {
 #[derive(Clone, Debug)]
 pub struct ClusterStep {
     /// The node.
-    pub id: u32,
+    pub id: u64,
     /// Its actions.
     pub actions: Vec<Action>,
     /// Its status after the step.
@@ -121,45 +121,45 @@ impl<S: Storage> StepObserver<S> for () {}
 impl<S: ClusterStorage + From<MemStorage>, O: StepObserver<S> + Default> Cluster<S, O> {
     /// A cluster of voters.
     #[must_use]
-    pub fn new(voters: u32) -> Self {
+    pub fn new(voters: u64) -> Self {
         Self::with_config(voters, |_| ())
     }
 
     /// A cluster. `seed` determines the election timeouts.
     #[must_use]
-    pub fn with_seed(voters: u32, seed: u64) -> Self {
+    pub fn with_seed(voters: u64, seed: u64) -> Self {
         Self::with_spares(voters, voters, seed)
     }
 
     /// A cluster in which only the first nodes are members.
     #[must_use]
-    pub fn with_spares(voters: u32, nodes: u32, seed: u64) -> Self {
+    pub fn with_spares(voters: u64, nodes: u64, seed: u64) -> Self {
         Self::build(voters, nodes, seed, |_| (), |_| Incarnation::UNKNOWN)
     }
 
     /// Like [`with_spares`](Self::with_spares). Each incarnation is ten times the node's id.
     #[must_use]
-    pub fn with_incarnations(voters: u32, nodes: u32, seed: u64) -> Self {
-        Self::build(voters, nodes, seed, |_| (), |id| Incarnation(u64::from(id).saturating_mul(10)))
+    pub fn with_incarnations(voters: u64, nodes: u64, seed: u64) -> Self {
+        Self::build(voters, nodes, seed, |_| (), |id| Incarnation(id.saturating_mul(10)))
     }
 
     /// A cluster with a modified configuration.
     #[must_use]
-    pub fn with_config(voters: u32, modify: impl Fn(&mut Config)) -> Self {
+    pub fn with_config(voters: u64, modify: impl Fn(&mut Config)) -> Self {
         Self::build(voters, voters, 0, modify, |_| Incarnation::UNKNOWN)
     }
 
     fn build(
-        voters: u32,
-        nodes: u32,
+        voters: u64,
+        nodes: u64,
         seed: u64,
         modify: impl Fn(&mut Config),
-        incarnation: impl Fn(u32) -> Incarnation,
+        incarnation: impl Fn(u64) -> Incarnation,
     ) -> Self {
         let initial = Configuration::new((1..=voters).map(NodeId));
         let mut cluster = Self::empty();
         for id in 1..=nodes {
-            let seed = seed.wrapping_mul(101).wrapping_add(u64::from(id));
+            let seed = seed.wrapping_mul(101).wrapping_add(id);
             let mut config = Config::new(NodeId(id));
             config.seed = seed;
             config.max_inflight = 4;
@@ -172,13 +172,13 @@ impl<S: ClusterStorage + From<MemStorage>, O: StepObserver<S> + Default> Cluster
     }
 
     /// Replaces the disk of a node by an empty one.
-    pub fn wipe(&mut self, id: u32, incarnation: u64) {
+    pub fn wipe(&mut self, id: u64, incarnation: u64) {
         let initial = self.node(id).storage().snapshot_meta().unwrap().configuration;
         self.restart(id, MemStorage::new(initial, Incarnation(incarnation)).into());
     }
 
     /// Like [`wipe`](Self::wipe), but the node waits until it is added to the cluster.
-    pub fn wipe_to_join(&mut self, id: u32, incarnation: u64) {
+    pub fn wipe_to_join(&mut self, id: u64, incarnation: u64) {
         self.configs[position(id)].is_initial_member = false;
         self.wipe(id, incarnation);
     }
@@ -186,7 +186,7 @@ impl<S: ClusterStorage + From<MemStorage>, O: StepObserver<S> + Default> Cluster
 
 impl<O: StepObserver<BufferedStorage>> Cluster<BufferedStorage, O> {
     /// Crashes and restarts a node. The oldest `writes` of its pending writes survive.
-    pub fn crash(&mut self, id: u32, writes: usize) {
+    pub fn crash(&mut self, id: u64, writes: usize) {
         let storage = self.node(id).storage().clone().crash(writes);
         self.restart(id, storage);
     }
@@ -228,7 +228,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 
     /// Restarts a node with this storage.
-    pub fn restart(&mut self, id: u32, storage: S) {
+    pub fn restart(&mut self, id: u64, storage: S) {
         let at = position(id);
         self.observer.before_restart(&self.nodes[at], &storage);
         let config = &mut self.configs[at];
@@ -245,7 +245,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
 
     /// Passes an event to a node, performs its actions, and returns them. A message from [`Message::new`] gets the
     /// lineage and the settings of the node.
-    pub fn step(&mut self, id: u32, event: impl Into<Event>) -> Vec<Action> {
+    pub fn step(&mut self, id: u64, event: impl Into<Event>) -> Vec<Action> {
         self.step_count = self.step_count.saturating_add(1);
         assert!(self.step_count <= self.steps_max, "the cluster does not become idle: {:?}", self.statuses());
         if self.down.contains(&id) {
@@ -273,7 +273,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
         actions
     }
 
-    fn perform(&mut self, id: u32, action: Action) {
+    fn perform(&mut self, id: u64, action: Action) {
         match action {
             Action::Send(message) => self.network.push(message),
             Action::Persist(write) => match self.node_mut(id).storage_mut().write(write) {
@@ -303,7 +303,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 
     /// Makes the oldest `writes` writes of a node durable.
-    pub fn persist(&mut self, id: u32, writes: usize) {
+    pub fn persist(&mut self, id: u64, writes: usize) {
         let storage = self.node_mut(id).storage_mut();
         storage.sync(writes);
         match storage.persisted() {
@@ -349,7 +349,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 
     /// Advances the time of one node.
-    pub fn tick(&mut self, id: u32, times: u32) {
+    pub fn tick(&mut self, id: u64, times: u32) {
         for _ in 0..times {
             self.step(id, Event::Tick);
         }
@@ -366,7 +366,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 
     /// Cuts all links of a node.
-    pub fn isolate(&mut self, id: u32) {
+    pub fn isolate(&mut self, id: u64) {
         for other in self.ids().filter(|other| *other != id) {
             self.cut.extend([(id, other), (other, id)]);
         }
@@ -378,19 +378,19 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 
     /// Makes a node the leader.
-    pub fn elect(&mut self, id: u32) {
+    pub fn elect(&mut self, id: u64) {
         self.step(id, Event::Campaign);
         self.settle();
         assert_eq!(self.node(id).role(), RoleName::Leader, "node {id} is not elected: {:?}", self.node(id).status());
     }
 
     /// Proposes a command to a node.
-    pub fn propose(&mut self, id: u32, command: &'static str) -> Vec<Action> {
+    pub fn propose(&mut self, id: u64, command: &'static str) -> Vec<Action> {
         self.step(id, Event::Propose([Bytes::from_static(command.as_bytes())].into()))
     }
 
     /// Creates a snapshot of a node's state.
-    pub fn create_snapshot(&mut self, id: u32) -> Vec<Action> {
+    pub fn create_snapshot(&mut self, id: u64) -> Vec<Action> {
         let state: Bytes = self.applied[position(id)].join(&b","[..]).into();
         let meta = self.node(id).describe_snapshot(state_digest(&state)).unwrap();
         let max_bytes = self.configs[position(id)].max_chunk_bytes;
@@ -398,7 +398,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 
     /// Restores the snapshot that a node has received.
-    pub fn restore(&mut self, id: u32, meta: &SnapshotMeta) {
+    pub fn restore(&mut self, id: u64, meta: &SnapshotMeta) {
         let index = meta.last_included_index;
         let event = match self.node(id).storage().snapshot_chunk(index, 0, usize::MAX) {
             Ok(state) if meta.state == Some(state_digest(&state)) => {
@@ -412,7 +412,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 }
 
-fn position(id: u32) -> usize {
+fn position(id: u64) -> usize {
     usize::try_from(id).unwrap().checked_sub(1).unwrap()
 }
 

@@ -274,7 +274,7 @@ pub(super) struct WriteGenerator {
 impl WriteGenerator {
     pub(super) fn hard_state(&mut self, state: &ExpectedState, terms: u64) -> WriteOp {
         let current_term = Term(state.hard_state.current_term.0.saturating_add(terms));
-        let voted_for = self.rng.random_bool(0.7).then(|| NodeId(self.rng.random_range(1..4)));
+        let voted_for = self.rng.random_bool(0.7).then(|| server_id(self.rng.random_range(1..4)));
         WriteOp::HardState(HardState {
             current_term,
             voted_for,
@@ -316,11 +316,16 @@ impl WriteGenerator {
     }
 
     pub(super) fn configuration(&mut self) -> Configuration {
-        Configuration::new((1..=self.rng.random_range(1..9)).map(NodeId))
+        Configuration::new((1..=self.rng.random_range(1..9)).map(server_id))
     }
 
     pub(super) fn bytes(&mut self, min: usize, end: usize) -> Bytes {
         let len = self.rng.random_range(min..end);
         (0..len).map(|_| self.rng.random_range(0..=u8::MAX)).collect()
     }
+}
+
+/// Gives every third server an id that needs all 64 bits.
+fn server_id(number: u32) -> NodeId {
+    if number.is_multiple_of(3) { NodeId(!u64::from(number)) } else { number.into() }
 }

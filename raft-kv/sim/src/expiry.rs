@@ -127,7 +127,8 @@ impl ExpiryWorkload {
         self.open.extend(open.map(|open| (self.calls, open)));
         let turn = self.turns.entry(client).or_insert(client);
         *turn += 1;
-        io.calls.push((NodeId(*turn % io.servers + 1), self.calls, call));
+        let server = io.servers.get(*turn as usize % io.servers.len());
+        io.calls.extend(server.map(|server| (*server, self.calls, call)));
     }
 
     fn receive(&mut self, client: u32, open: OpenCall, reply: &[u8], io: &mut ClientContext<'_>) -> Result<(), String> {

@@ -58,7 +58,8 @@ impl Workload for FloodWorkload {
         };
         let command = KvCommand::Direct { operation: operation.into() }.encode();
         self.calls += 1;
-        io.calls.push((NodeId(io.rng.random_range(1..=io.servers)), self.calls, Call::Command(command.into())));
+        let server = io.any_server();
+        io.calls.push((server, self.calls, Call::Command(command.into())));
         io.wake_at = Some(io.now + between(io.rng, Time::ZERO, io.think.times(2)));
     }
 

@@ -28,6 +28,8 @@
 //! A frame's checksum covers its position. This invalidates old frames in a reused segment file, and bytes in a
 //! client's payload that look like a frame.
 //!
+//! A vote for an id above `u32::MAX` has 12 bytes instead of 4: four zeros, and then the id.
+//!
 //! A block does not store its `prev_hash`: that is the hash of the block before it.
 
 use bytes::Bytes;
@@ -197,9 +199,9 @@ pub(super) struct Checkpoint {
     pub configurations: Vec<(LogIndex, Bytes)>,
 }
 
-/// The length of a hard state's body: the kind and 21 bytes. No other body is as short, so the length alone shows
-/// whether a damaged frame may have contained a vote.
-pub(super) const HARD_STATE_LEN: usize = 22;
+/// The lengths of a hard state's body: the kind and 21 bytes, or more with a vote for a large id. No other body has
+/// one of them, so the length alone shows whether a damaged frame may have contained a vote.
+pub(super) const HARD_STATE_LENS: [usize; 2] = [22, 22 + NodeId::LONG_FORM_EXTRA_LEN];
 
 pub(super) fn encode_checkpoint(checkpoint: &Checkpoint, out: &mut Vec<u8>) {
     let Checkpoint { incarnation, genesis, hard_state, last, snapshot, configurations } = checkpoint;
@@ -277,7 +279,10 @@ pub(super) fn parse_snapshot_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
 pub(super) fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
     out.extend(hard_state.current_term.0.to_le_bytes());
     out.push(u8::from(hard_state.voted_for.is_some()) | (u8::from(hard_state.has_joined) << 1));
-    out.extend(hard_state.voted_for.map_or(0, |id| id.0).to_le_bytes());
+    match hard_state.voted_for {
+        Some(candidate) => candidate.encode_into(out),
+        None => out.extend([0; 4]),
+    }
     out.extend(hard_state.lineage.0.to_le_bytes());
 }
 
@@ -446,8 +451,13 @@ impl<'a> FieldReader<'a> {
     pub(super) fn hard_state(&mut self) -> Option<HardState> {
         let current_term = Term(self.u64()?);
         let flags = self.u8()?;
-        let id = NodeId(self.u32()?);
-        let voted_for = if flags & 1 != 0 { Some(id) } else { None };
+        let voted_for = if flags & 1 != 0 {
+            Some(NodeId::decode(&mut self.0)?)
+        } else {
+            // These zeros don't begin a large id.
+            self.u32()?;
+            None
+        };
         let has_joined = flags & 2 != 0;
         Some(HardState { current_term, voted_for, lineage: LineageId(self.u64()?), has_joined })
     }
@@ -522,6 +532,17 @@ mod tests {
     }
 
     #[test]
+    fn a_hard_state_has_one_of_two_lengths() {
+        let [short, long] = HARD_STATE_LENS;
+        for (vote, len) in [(None, short), (Some(u32::MAX.into()), short), (Some(1 << 32), long)] {
+            let hard_state = HardState { voted_for: vote.map(NodeId), lineage: LineageId(!0), ..HardState::default() };
+            let mut body = Vec::new();
+            encode_hard_state(hard_state, &mut body);
+            assert_eq!((body.len(), FrameBody::parse(&body)), (len, Some(FrameBody::HardState(hard_state))));
+        }
+    }
+
+    #[test]
     fn d1_an_old_block_behind_a_new_frame_header_is_a_torn_write() {
         // Like the header of its block, this command ends with its own CRC.
         let command = |byte| Payload::Command([&[byte][..], &crc32c(&[byte]).to_le_bytes()].concat().into());
@@ -564,7 +585,7 @@ mod tests {
         }
 
         #[test]
-        fn a_checkpoint_can_be_decoded(height in any::<u64>(), vote in prop::option::of(any::<u32>()), count in 0_usize..3) {
+        fn a_checkpoint_can_be_decoded(height in any::<u64>(), vote in prop::option::of(prop_oneof![1..9_u64, any::<u64>()]), count in 0_usize..3) {
             let configuration = Configuration::new([1, 2].map(NodeId));
             let meta = SnapshotMeta {
                 digest: Some(Digest([3; 32])),

@@ -13,6 +13,9 @@
 //!        committed height 8 | incarnation 8 | hash of block 0 32 | crc32c 4 (of the 149 bytes before)
 //! ```
 //!
+//! A vote for a large id makes the hard state 8 bytes longer. The slot then has no magic, because a full disk must not
+//! prevent a seal, so the file can't grow (fault D6).
+//!
 //! A later frame proves that earlier ones were durable, but damage comes in whole sectors and pages, and can destroy
 //! the last frames together with that proof (fault D15). The seal shares no page with them.
 //!
@@ -155,13 +158,17 @@ impl Seal {
         put_block_ref(&last, &mut out);
         out.extend([self.commit_index.0, self.incarnation.0].into_iter().flat_map(u64::to_le_bytes));
         out.extend(self.genesis_hash.0);
+        // A long vote displaces the magic.
+        if out.len() + size_of::<u32>() > SLOT_LEN {
+            out.drain(..MAGIC.len());
+        }
         out.extend(crc32c(&out).to_le_bytes());
         out
     }
 
     fn parse(slot: &[u8]) -> Option<Self> {
         let (bytes, crc) = slot.split_last_chunk()?;
-        let unread = bytes.strip_prefix(&MAGIC)?;
+        let unread = bytes.strip_prefix(&MAGIC).unwrap_or(bytes);
         if crc32c(bytes).to_le_bytes() != *crc {
             return None;
         }
@@ -175,7 +182,8 @@ impl Seal {
         let commit_index = LogIndex(fields.u64()?);
         let incarnation = Incarnation(fields.u64()?);
         let end = LogEnd { segment, segment_start, position, hard_state, last };
-        Some(Self { end, commit_index, incarnation, genesis_hash: Digest(fields.array()?) })
+        let seal = Self { end, commit_index, incarnation, genesis_hash: Digest(fields.array()?) };
+        if fields.0.is_empty() { Some(seal) } else { None }
     }
 }
 

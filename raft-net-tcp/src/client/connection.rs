@@ -32,8 +32,6 @@ use crate::wire::protocol_28;
 pub struct ClientConnection {
     socket: Socket,
     frames: FrameReader,
-    /// The protocol version from the handshake.
-    version: u32,
     requests: RequestBuffer,
     /// The number of bytes at the start of `requests.unsent` that the socket has already accepted.
     sent: usize,
@@ -45,6 +43,8 @@ pub struct ClientConnection {
 pub(super) struct ConnectionInfo {
     /// The id that the server has given in the handshake.
     pub(super) server: NodeId,
+    /// The protocol version from the handshake.
+    pub(super) version: u32,
     /// Measured once, during the handshake.
     pub(super) round_trip: Duration,
     /// Whether the connection leads through another server.
@@ -131,7 +131,7 @@ impl ClientConnection {
         loop {
             let tunnel = handshake::connect(address, gateway, tls, outer).await?;
             on_tunnel();
-            inner.process = tunnel.server.0.into();
+            inner.process = tunnel.server.0;
             match handshake::establish(tunnel.socket, address, Some(server), tls, inner).await {
                 // The refusal has closed the tunnel, so open another one with the version that the gateway accepted.
                 Err(error) if protocol_28::is_required(&inner, &error) => {
@@ -149,8 +149,8 @@ impl ClientConnection {
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
-        let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });
-        Self { socket, frames, version, requests: RequestBuffer::default(), sent: 0, info }
+        let info = Arc::new(ConnectionInfo { server, version, round_trip, is_tunnel, activity });
+        Self { socket, frames, requests: RequestBuffer::default(), sent: 0, info }
     }
 
     /// Adds a request to the next flush. Returns its number, or `None` if it is too large.
@@ -228,7 +228,7 @@ impl ClientConnection {
     pub fn received(&mut self) -> Result<Option<Response>, ConnectionError> {
         while let Some(frame) = self.frames.next_frame()? {
             match frame.kind {
-                FrameKind::Response if self.version == protocol_28::VERSION => {
+                FrameKind::Response if self.info.version == protocol_28::VERSION => {
                     return Ok(Some(protocol_28::decode_response(frame.body)?));
                 }
                 FrameKind::Response => return Ok(Some(codec::decode(frame.body)?)),
@@ -273,7 +273,7 @@ impl ConnectionInfo {
 impl Identity {
     /// Returns the first frame of a handshake with `server`, or with any server.
     fn hello(&self, server: Option<NodeId>) -> Hello {
-        let receiver = server.map(|id| u64::from(id.0));
+        let receiver = server.map(|id| id.0);
         let Self { cluster, group, client, role, .. } = *self;
         // Only servers have a process number, so a client sends 0.
         Hello { version: PROTOCOL_VERSION, cluster, sender: client, receiver, role, group, process: 0 }

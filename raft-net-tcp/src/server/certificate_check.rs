@@ -28,7 +28,7 @@ pub(super) fn install(host: &HostInbox, tls: Option<Tls>, policy: &HandshakePoli
     let cluster = policy.cluster;
     host.set_reconnect_check(move |inbox, stopped| {
         let options = inbox.options();
-        let client = options.id.0.into();
+        let client = options.id.0;
         // Anyone may cause these connections with a probe, so they must not use the few places of operators.
         let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls: tls.clone() };
         check_others(inbox, stopped, identity)

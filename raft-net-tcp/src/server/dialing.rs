@@ -154,8 +154,8 @@ impl Endpoint {
     /// Opens a connection, and runs the handshake in this role.
     async fn connect_as(&self, target: &Target, role: Role) -> Result<ServerConnection, HandshakeError> {
         let HandshakePolicy { cluster, this, process } = self.policy;
-        let sender = u64::from(this.0);
-        let receiver = Some(u64::from(target.peer.0));
+        let sender = this.0;
+        let receiver = Some(target.peer.0);
         // Servers always name group 0, because all groups share their connections.
         let hello = Hello { version: PROTOCOL_VERSION, cluster, sender, receiver, role, group: GroupId(0), process };
         handshake::connect(&target.address.address, Some(target.peer), self.tcp.options.tls.as_ref(), hello).await

@@ -255,7 +255,7 @@ impl GroupEndpoint {
 
     /// The identity with which this server connects to another one as an operator.
     fn own_identity(&self) -> Identity {
-        let client = self.policy.this.0.into();
+        let client = self.policy.this.0;
         let tls = self.tcp.options.tls.clone();
         Identity { cluster: self.policy.cluster, group: self.inbox.options().group, client, role: Role::Admin, tls }
     }

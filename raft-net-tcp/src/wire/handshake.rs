@@ -249,13 +249,14 @@ impl HandshakePolicy {
         hello: &Hello,
         certificate: Option<PeerCertificate>,
     ) -> Result<PeerIdentity, HandshakeRefusal> {
-        let this = u64::from(self.this.0);
+        let this = self.this.0;
         if certificate.is_some_and(|it| !it.owner.allows(hello)) {
             return Err(HandshakeRefusal::NotCertified);
         }
         if hello.cluster != self.cluster {
             return Err(HandshakeRefusal::WrongCluster);
         }
+        protocol_28::check_acceptor(self.this, hello)?;
 
         // A server always dials one particular server. A client may have only an address, such as that of a load
         // balancer.
@@ -271,9 +272,9 @@ impl HandshakePolicy {
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
                 version: hello.version,
-                link: match u32::try_from(hello.process) {
-                    Ok(gateway @ 1..) => Link::Server(NodeId(gateway)),
-                    _ => Link::Client(hello.sender),
+                link: match hello.process {
+                    0 => Link::Client(hello.sender),
+                    gateway => Link::Server(NodeId(gateway)),
                 },
                 owner: certificate.map(|it| it.owner),
                 fingerprint: certificate.map(|it| it.fingerprint),
@@ -282,8 +283,8 @@ impl HandshakePolicy {
             Role::Server | Role::Control => {
                 let lane = if hello.role == Role::Control { Lane::Control } else { Lane::Main };
                 // Any other server id is accepted, member or not, because our configuration may be outdated.
-                match u32::try_from(hello.sender).map(NodeId) {
-                    Ok(id) if id != self.this => Ok(PeerIdentity::Server(id, lane)),
+                match NodeId(hello.sender) {
+                    id if id != self.this => Ok(PeerIdentity::Server(id, lane)),
                     _ => Err(HandshakeRefusal::UnknownServer { id: hello.sender }),
                 }
             }
@@ -295,7 +296,7 @@ impl CertificateOwner {
     /// Whether this owner may open a connection with the id and the role in `hello`.
     pub(crate) fn allows(self, hello: &Hello) -> bool {
         match (self, hello.role) {
-            (Self::Server(id), Role::Server | Role::Control | Role::Probe) => hello.sender == u64::from(id.0),
+            (Self::Server(id), Role::Server | Role::Control | Role::Probe) => hello.sender == id.0,
             (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,
             // Servers and operators may act as any client.
             (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_)) => true,
@@ -307,7 +308,7 @@ impl CertificateOwner {
 impl Hello {
     /// Returns the hello with which server `this` accepts this one. It repeats the version, the cluster and the group.
     pub(crate) fn response(&self, this: NodeId, process: u64) -> Self {
-        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, process, ..*self }
+        Self { sender: this.0, receiver: Some(self.sender), role: Role::Server, process, ..*self }
     }
 
     /// Checks that the response to this hello comes from the intended server, and is meant for this dialer.
@@ -390,11 +391,10 @@ pub(crate) async fn establish(
         (Err(HandshakeError::Io(error)), Some(tls)) => return Err(tls.explain_dates(error).into()),
         (response, _) => response?,
     };
-    let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
     Ok(ServerConnection {
         socket,
         frames,
-        server: NodeId(server),
+        server: NodeId(id),
         process,
         version: hello.version,
         round_trip: sent.elapsed(),
@@ -519,8 +519,16 @@ mod tests {
         assert_eq!(admit(&Hello { receiver: Some(3), ..server }), Err(HandshakeRefusal::NotForMe { this: 1 }));
         assert_eq!(admit(&Hello { receiver: None, ..server }), Err(HandshakeRefusal::NotForMe { this: 1 }));
         assert_eq!(admit(&Hello { sender: 1, ..server }), Err(HandshakeRefusal::UnknownServer { id: 1 }));
-        let wide = u64::from(u32::MAX) + 3;
-        assert_eq!(admit(&Hello { sender: wide, ..server }), Err(HandshakeRefusal::UnknownServer { id: wide }));
+    }
+
+    #[test]
+    fn a_server_and_a_gateway_may_have_large_ids() {
+        // Its lower half is the acceptor's id.
+        let large = NodeId((1 << 32) + 1);
+        let server = Hello { sender: large.0, ..hello(Role::Server) };
+        assert_eq!(admit(&server), Ok(PeerIdentity::Server(large, Lane::Main)));
+        let client = admit(&Hello { process: large.0, ..hello(Role::Client) });
+        assert!(matches!(client, Ok(PeerIdentity::Client(client)) if client.link == Link::Server(large)));
     }
 
     #[test]

@@ -13,12 +13,13 @@
 //! `benches/instructions`.
 //!
 //! ```text
-//!   every message    from u32 | to u32 | term u64 | lineage u64 | settings u64
+//!   every message    from id | to id | term u64 | lineage u64 | settings u64
 //!                    | from_incarnation u64 | to_incarnation u64 | type u32 | ...
 //!   AppendEntries    prev_log_index u64 | prev_log_term u64 | 0 u8, or 1 u8 and prev_log_hash [32]
 //!                    | leader_commit u64 | count u64 | entries
 //!   an entry         index u64 | term u64 | kind u32 | unless it is a no-op: length u64 | bytes
 //!   Accepted         0 u32 | match_index u64
+//!   an id            u32, or 0 u32 and u64
 //! ```
 //!
 //! # Memory of payloads
@@ -57,8 +58,8 @@ pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
 /// Decodes the message in a frame. The payloads of its entries are kept in the frame's `memory`.
 pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     let mut rest = frame.body;
-    let from = NodeId(rest.try_get_u32_le()?);
-    let to = NodeId(rest.try_get_u32_le()?);
+    let from = read_id(&mut rest)?;
+    let to = read_id(&mut rest)?;
     let term = Term(rest.try_get_u64_le()?);
     let lineage = LineageId(rest.try_get_u64_le()?);
     let settings = rest.try_get_u64_le()?;
@@ -86,8 +87,8 @@ pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
 
 /// Appends the fields that every message begins with.
 fn write_head(message: &Message, message_type: u32, buffer: &mut Vec<u8>) {
-    buffer.extend_from_slice(&message.from.0.to_le_bytes());
-    buffer.extend_from_slice(&message.to.0.to_le_bytes());
+    message.from.encode_into(buffer);
+    message.to.encode_into(buffer);
     buffer.extend_from_slice(&message.term.0.to_le_bytes());
     buffer.extend_from_slice(&message.lineage.0.to_le_bytes());
     buffer.extend_from_slice(&message.settings.to_le_bytes());
@@ -119,6 +120,11 @@ fn write_append(request: &AppendEntries, buffer: &mut Vec<u8>) {
             buffer.extend_from_slice(bytes);
         }
     }
+}
+
+#[inline]
+fn read_id(rest: &mut &[u8]) -> Result<NodeId, CodecError> {
+    NodeId::decode(rest).ok_or_else(|| malformed("an invalid server id"))
 }
 
 /// Decodes an `AppendEntries` from the front of `rest`, and advances `rest` past it.
@@ -225,6 +231,10 @@ mod tests {
         bytes
     }
 
+    fn any_id() -> impl Strategy<Value = u64> {
+        prop_oneof![any::<u32>().prop_map(u64::from), any::<u64>()]
+    }
+
     fn read_body(body: &[u8]) -> Result<Message, CodecError> {
         read(WireFrame {
             group: GroupId(0),
@@ -253,7 +263,7 @@ mod tests {
 
     fn any_append() -> impl Strategy<Value = Message> {
         let hash = prop::option::of(any::<[u8; 32]>().prop_map(|bytes| Arc::new(Digest(bytes))));
-        let numbers = (any::<u32>(), any::<u32>(), any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>());
+        let numbers = (any_id(), any_id(), any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>());
         (numbers, hash, prop::collection::vec(any_entry(), 0..5)).prop_map(|(numbers, prev_log_hash, entries)| {
             let (from, to, term, prev_log_index, prev_log_term, leader_commit) = numbers;
             let request = AppendEntries {
@@ -272,7 +282,7 @@ mod tests {
     }
 
     fn any_acknowledgement() -> impl Strategy<Value = Message> {
-        (any::<[u32; 2]>(), any::<[u64; 5]>(), 0..3).prop_map(|([from, to], [term, own, a, b, c], kind)| {
+        ([any_id(), any_id()], any::<[u64; 5]>(), 0..3).prop_map(|([from, to], [term, own, a, b, c], kind)| {
             let prev_log_index = LogIndex(a);
             let hint_index = LogIndex(b);
             let hint_term = Term(c);

@@ -3,7 +3,10 @@
 //! Protocol 28 encodes the fields of a status by position, while protocol 29 names them. All other frames have the same
 //! layout in both, and Raft messages need no translation because the core negotiates its own formats.
 //!
-//! Only the release after 0.4.0 has to work with it. To drop protocol 28, delete this file and the code that names it.
+//! Release 0.4.0 can't decode a server id above `u32::MAX`. A server with such an id therefore doesn't speak protocol
+//! 28, and a request or response that contains one is replaced by an explanation.
+//!
+//! Only the release after 0.4.0 has to work with it. To drop protocol 28, delete this module and its uses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,18 +19,43 @@ use raft_core::{Digest, LogIndex, NodeId, Term};
 use raft_typed::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{HandshakeError, HandshakeRefusal, Hello};
-use super::protocol::{Response, ResponseBody};
+use super::handshake::{HandshakeError, HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use super::protocol::{RequestBody, Response, ResponseBody};
 use super::status::{ServerDetails, ServerStatus};
 use crate::link::Link;
+
+mod large_ids;
+
+use large_ids::has_large_id;
 
 /// The version in a [`Hello`].
 pub(crate) const VERSION: u32 = 28;
 
 /// Returns whether the acceptor refused `hello` because it only speaks protocol 28, so the dialer should try that.
 pub(crate) fn is_required(hello: &Hello, error: &HandshakeError) -> bool {
+    let names_large_id = match hello.role {
+        Role::Server | Role::Control | Role::Probe => NodeId(hello.sender).is_large(),
+        Role::Tunnel(server) => server.is_large(),
+        Role::Client | Role::Admin => false,
+    };
     hello.version > VERSION
+        && !names_large_id
         && matches!(error, HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: VERSION, .. }))
+}
+
+/// Refuses a hello in protocol 28 if the acceptor, `this`, has a large id.
+pub(crate) const fn check_acceptor(this: NodeId, hello: &Hello) -> Result<(), HandshakeRefusal> {
+    if hello.version == VERSION && this.is_large() {
+        return Err(HandshakeRefusal::WrongVersion { ours: PROTOCOL_VERSION, yours: VERSION });
+    }
+    Ok(())
+}
+
+/// Returns the response to a request that a server with protocol 28 couldn't decode, or `None` if it can be sent.
+pub(crate) fn refuse_request(body: &RequestBody<'_>) -> Option<ResponseBody> {
+    let text =
+        "the server runs release 0.4.0, which only supports server ids from 1 to 4294967295: upgrade all servers";
+    if has_large_id(body) { Some(ResponseBody::Denied(text.into())) } else { None }
 }
 
 /// Prepares a response for a client that speaks protocol 28. Every response to such a client passes through here, so
@@ -36,6 +64,7 @@ pub(crate) fn is_required(hello: &Hello, error: &HandshakeError) -> bool {
 /// Returns the value to send instead of `response` if protocol 28 has another layout for it.
 pub(crate) fn translate_response(response: &mut Response) -> Option<impl Serialize + use<>> {
     replace_new_errors(&mut response.body);
+    replace_large_ids(&mut response.body);
     let (variant, old) = match &response.body {
         ResponseBody::Status(status) => (STATUS, OldBody::Status(StatusParts::of(status))),
         ResponseBody::ChangeTimedOut(status) => {
@@ -62,6 +91,25 @@ fn replace_new_errors(body: &mut ResponseBody) {
     };
     if let Some(fault @ Fault::OtherCluster { .. }) = fault {
         *fault = StorageError::Io { what: fault.to_string() }.into();
+    }
+}
+
+/// Replaces a response that contains a large id.
+fn replace_large_ids(body: &mut ResponseBody) {
+    let is_unreadable = match body {
+        ResponseBody::Status(status) | ResponseBody::ChangeTimedOut(status) => {
+            // A server that only tries to join must not hide the status from the client.
+            status.connected.retain(|id| !id.is_large());
+            status.cut.retain(|link| !has_large_id(link));
+            status.refused.retain(|(id, _)| !id.is_large());
+            status.sent.retain(|(id, _), _| !id.is_large());
+            has_large_id(status)
+        }
+        _ => has_large_id(body),
+    };
+    if is_unreadable {
+        let text = "the cluster has server ids above 4294967295, which release 0.4.0 can't read: upgrade this client";
+        *body = ResponseBody::Denied(text.into());
     }
 }
 
@@ -181,12 +229,13 @@ const STATUS: u32 = 19;
 #[cfg(test)]
 pub(crate) mod tests {
     use raft_core::GroupId;
+    use raft_core::replica::ClusterRequest;
     use tokio::net::{TcpListener, TcpStream};
     use tokio::time::timeout;
 
     use super::*;
     use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
-    use crate::wire::handshake::{self, Role};
+    use crate::wire::handshake;
     use crate::wire::status::tests::full_status;
 
     /// Returns the bytes of response 7 with this body, in protocol 28.
@@ -229,6 +278,49 @@ pub(crate) mod tests {
         decode_response(&encode(body)).unwrap().body
     }
 
+    const LARGE: NodeId = NodeId(1 << 32);
+
+    #[test]
+    fn a_response_with_a_large_id_is_replaced_by_an_explanation() {
+        let redirect = |id| ResponseBody::Refused(Refusal::NotLeader { leader: Some(id) });
+        let status = ResponseBody::Status(ServerStatus { leader: Some(LARGE), ..full_status() }.into());
+        for body in [redirect(LARGE), status] {
+            assert!(matches!(as_received(body), ResponseBody::Denied(text) if text.ends_with("upgrade this client")));
+        }
+        assert_eq!(as_received(redirect(u32::MAX.into())), redirect(u32::MAX.into()));
+    }
+
+    #[test]
+    fn a_status_leaves_out_a_non_member_with_a_large_id() {
+        let mut status = full_status();
+        status.connected.push(LARGE);
+        status.cut.push(Link::Server(LARGE));
+        assert_eq!(as_received(ResponseBody::Status(status.into())), ResponseBody::Status(full_status().into()));
+    }
+
+    #[test]
+    fn a_request_with_a_large_id_is_not_sent() {
+        let remove = |id| RequestBody::Change { request: ClusterRequest::Remove { id }.into(), timeout: Duration::MAX };
+        assert!(matches!(refuse_request(&remove(LARGE)), Some(ResponseBody::Denied(_))));
+        assert_eq!(refuse_request(&remove(u32::MAX.into())), None);
+    }
+
+    #[test]
+    fn a_server_with_a_large_id_does_not_speak_protocol_28() {
+        let hello = |version, sender, role| {
+            let group = GroupId(0);
+            Hello { version, cluster: [7; 16], sender, receiver: None, role, group, process: 0 }
+        };
+        let refused = HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: 28, yours: 29 });
+        assert!(!is_required(&hello(29, LARGE.0, Role::Server), &refused));
+        assert!(!is_required(&hello(29, 1, Role::Tunnel(LARGE)), &refused));
+        assert!(is_required(&hello(29, LARGE.0, Role::Client), &refused), "the ids of clients always had 64 bits");
+
+        let refusal = HandshakeRefusal::WrongVersion { ours: 29, yours: 28 };
+        assert_eq!(check_acceptor(LARGE, &hello(28, 1, Role::Client)), Err(refusal));
+        assert_eq!(check_acceptor(LARGE, &hello(29, 1, Role::Client)), Ok(()));
+    }
+
     #[test]
     fn the_refusal_to_grow_from_one_server_is_sent_as_text() {
         let refusal = Refusal::FoundsAlone { id: NodeId(1) };
@@ -253,7 +345,7 @@ pub(crate) mod tests {
     }
 
     /// Runs the handshake as a server that speaks only `version`, and returns whether it accepted the hello.
-    pub(crate) async fn greet(socket: &mut TcpStream, id: u32, version: u32) -> bool {
+    pub(crate) async fn greet(socket: &mut TcpStream, id: u64, version: u32) -> bool {
         let hello = handshake::receive_hello(socket, &mut FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX)).await.unwrap();
         if hello.version == version {
             handshake::send(socket, FrameKind::Hello, &hello.response(NodeId(id), 1)).await.unwrap();

@@ -84,9 +84,9 @@ impl Cluster {
     fn of(ids: RangeInclusive<u32>, create: CreateServer) -> Self {
         let (addresses, initial_members, log, running, reserved) = Default::default();
         let mut cluster = Self { addresses, initial_members, log, running, reserved, create };
-        ids.clone().for_each(|id| cluster.reserve_port(NodeId(id)));
+        ids.clone().for_each(|id| cluster.reserve_port(id.into()));
         cluster.initial_members = cluster.addresses.clone();
-        ids.for_each(|id| cluster.restart(NodeId(id)));
+        ids.for_each(|id| cluster.restart(id.into()));
         cluster
     }
 

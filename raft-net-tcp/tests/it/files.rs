@@ -40,7 +40,7 @@ impl Network {
     fn spawn(&self, id: u32, storage: impl OpenStorage) -> Raft<Lines> {
         let network = self.clone();
         let connect = move |inbox| {
-            network.0.lock().unwrap().insert(NodeId(id), inbox);
+            network.0.lock().unwrap().insert(id.into(), inbox);
             Ok(network)
         };
         let builder = Raft::builder(RaftOptions::new(id, [(1, "a"), (2, "b"), (3, "c")]));
@@ -77,7 +77,7 @@ impl Cluster {
             wait_until("a write", async || {
                 let leader = cluster.servers[&1].status().borrow().as_ref().and_then(|status| status.leader);
                 let Some(leader) = leader else { return false };
-                cluster.servers[&leader.0].write(line(number)).await.is_ok()
+                cluster.servers[&u32::try_from(leader.0).unwrap()].write(line(number)).await.is_ok()
             })
             .await;
             // A slow follower would write several lines in one frame, and damage to one of them would destroy all.

@@ -17,7 +17,7 @@ use crate::fake_server::FakeServer;
 const REPLY: ResponseBody =
     ResponseBody::Answered { index: LogIndex(1), hash: None, reply: Bytes::from_static(b"reply") };
 
-fn not_leader(leader: Option<u32>) -> ResponseBody {
+fn not_leader(leader: Option<u64>) -> ResponseBody {
     ResponseBody::Refused(Refusal::NotLeader { leader: leader.map(NodeId) })
 }
 

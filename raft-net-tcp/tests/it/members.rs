@@ -16,7 +16,7 @@ use crate::fake_server::FakeServer;
 
 const UNREACHABLE: &str = "127.0.0.1:1";
 
-fn voters(status: &ServerStatus) -> Vec<u32> {
+fn voters(status: &ServerStatus) -> Vec<u64> {
     let voters = status.members.iter().filter(|member| member.role == MemberRole::Voter);
     voters.map(|member| member.id.0).collect()
 }
@@ -188,7 +188,7 @@ async fn other_changes_do_not_cancel_the_addition_of_a_server() {
     assert!(is_catching_up(&status, 4) && voters(&status).contains(&5), "{status:?}");
     let address = cluster.join(NodeId(4));
     cluster.client(7003).cluster().operator().add_member(NodeId(4), &address).await.unwrap();
-    let expected: Vec<u32> = [1, 2, 3].into_iter().filter(|id| *id != removed.0).chain([4, 5]).collect();
+    let expected: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != removed.0).chain([4, 5]).collect();
     assert_eq!(voters(&cluster.status(leader).await), expected);
 }
 
@@ -336,7 +336,7 @@ async fn an_operators_deadline_holds_if_servers_accept_connections_but_never_res
     let mut silent = Vec::new();
     for id in 4..4 + SILENT_SERVERS {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        cluster.addresses.insert(NodeId(id), listener.local_addr().unwrap());
+        cluster.addresses.insert(id.into(), listener.local_addr().unwrap());
         silent.push(listener);
     }
     // No attempt times out, so only the deadline can end a request.

@@ -48,7 +48,7 @@ impl FakePeer {
     fn connect(id: NodeId, server: std::net::SocketAddr) -> Self {
         let mut socket = TcpStream::connect(server).unwrap();
         socket.set_nodelay(true).unwrap();
-        socket.write_all(&hello(id.0.into(), SERVER.0.into(), Role::Server)).unwrap();
+        socket.write_all(&hello(id.0, SERVER.0, Role::Server)).unwrap();
         let mut peer = Self { id, socket, frames: FrameReader::new(frame::PEER_FRAME_BYTES_MAX), settings: 0 };
         let begun = Instant::now();
         while peer.frames.next_frame().unwrap().is_none_or(|frame| frame.kind != FrameKind::Hello) {

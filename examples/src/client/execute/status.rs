@@ -138,7 +138,7 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
     let follower = |(id, match_index): &(NodeId, Option<LogIndex>)| json!({"server": id.0, "responded": match_index.is_some(), "match": match_index.map(|index| index.0)});
     let refused =
         |(id, mismatch): &(NodeId, raft_core::error::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
-    let upgrade = |PendingUpgrade { version, blocked_by, .. }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u32>>()});
+    let upgrade = |PendingUpgrade { version, blocked_by, .. }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u64>>()});
     let details = status.details.as_ref();
     json!({
         "server": status.id.0,
@@ -158,7 +158,7 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
         "version": status.version,
         "upgrade": status.upgrade.as_ref().map(upgrade),
         "disk_full": !status.has_free_space,
-        "disks_lost": lost_disks(status).map(|id| id.0).collect::<Vec<u32>>(),
+        "disks_lost": lost_disks(status).map(|id| id.0).collect::<Vec<u64>>(),
         "fault": status.fault.as_ref().map(ToString::to_string),
         "ready": status.readiness == Readiness::Ready,
         "release": release(status),

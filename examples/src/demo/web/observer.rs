@@ -89,7 +89,7 @@ impl Observer {
         let blocks = self.blocks().await;
         let (via, delay_ms) = match &self.source {
             Source::Demo(demo) => (None, Some(demo.processes.lock().delay_ms)),
-            Source::Server(server) => (Some(server.raft.id().0), None),
+            Source::Server(server) => (Some(page_id(server.raft.id())), None),
         };
         let messages = std::mem::take(&mut self.messages);
         json!({
@@ -98,12 +98,12 @@ impl Observer {
             "read_only": via.is_some(),
             "delay_ms": delay_ms,
             "servers": self.servers.iter().map(|(id, server)| server.describe(*id)).collect::<Value>(),
-            "members": self.reference().map(|status| status.members.iter().map(|it| it.id.0).collect::<Value>()),
+            "members": self.reference().map(|status| status.members.iter().map(|it| page_id(it.id)).collect::<Value>()),
             "voters": self.reference().and_then(voters),
-            "cut": self.cut_links(),
+            "cut": self.cut_links().into_iter().map(|(a, b)| json!([page_id(a), page_id(b)])).collect::<Value>(),
             "committed": self.committed.describe(),
             "blocks": blocks,
-            "blocks_of": self.reference().map(|status| status.id.0),
+            "blocks_of": self.reference().map(|status| page_id(status.id)),
             "messages": messages,
             "overview": self.overview().as_ref().map(Overview::for_page),
         })
@@ -233,14 +233,14 @@ impl Observer {
     }
 
     /// The links that are cut on purpose, each with the lower id first.
-    fn cut_links(&self) -> BTreeSet<(u32, u32)> {
+    fn cut_links(&self) -> BTreeSet<(NodeId, NodeId)> {
         // The demo also has the links between two stopped servers.
         if let Source::Demo(demo) = &self.source {
-            return demo.processes.lock().cut.iter().map(|&(a, b)| (a.into(), b.into())).collect();
+            return demo.processes.lock().cut.iter().map(|&(a, b)| (NodeId(a.into()), NodeId(b.into()))).collect();
         }
-        let links = self.running().flat_map(|status| status.cut.iter().map(|link| (status.id.0, *link)));
-        let between_servers = |(own, link): (u32, Link)| match link {
-            Link::Server(NodeId(other)) => Some((own.min(other), own.max(other))),
+        let links = self.running().flat_map(|status| status.cut.iter().map(|link| (status.id, *link)));
+        let between_servers = |(own, link): (NodeId, Link)| match link {
+            Link::Server(other) => Some((own.min(other), own.max(other))),
             Link::Client(_) => None,
         };
         links.filter_map(between_servers).collect()
@@ -265,15 +265,17 @@ impl ObservedServer {
 
     /// The server in the format of `draw.js`.
     fn describe(&self, id: NodeId) -> Value {
-        let Some(status) = &self.status else { return json!({ "id": id.0, "up": false, "trouble": self.trouble }) };
+        let Some(status) = &self.status else {
+            return json!({ "id": page_id(id), "up": false, "trouble": self.trouble });
+        };
         let membership = status.member_role(id);
         json!({
-            "id": id.0,
+            "id": page_id(id),
             "up": self.trouble.is_none(),
             "trouble": self.trouble,
             "role": status.role.to_string(),
             "term": status.term.0,
-            "leader": status.leader.map(|leader| leader.0),
+            "leader": status.leader.map(page_id),
             "member": membership.is_some(),
             "voter": matches!(membership, Some(MemberRole::Voter | MemberRole::Leaving)),
             "lost_disk": membership == Some(MemberRole::Replaced),
@@ -288,17 +290,23 @@ impl ObservedServer {
 }
 
 /// Returns the voters if each majority of them is a quorum. That may be false during a change of the members, and after a lost disk.
-fn voters(status: &ServerStatus) -> Option<Vec<u32>> {
+fn voters(status: &ServerStatus) -> Option<Vec<Value>> {
     if status.is_changing || status.members.iter().any(|member| member.role == MemberRole::Replaced) {
         return None;
     }
-    Some(status.members.iter().filter(|member| member.role == MemberRole::Voter).map(|member| member.id.0).collect())
+    let voters = status.members.iter().filter(|member| member.role == MemberRole::Voter);
+    Some(voters.map(|member| page_id(member.id)).collect())
+}
+
+/// Returns an id for the page. JavaScript would round a number with more than 53 bits, so such an id is a string.
+fn page_id(id: NodeId) -> Value {
+    if id.0 < 1 << f64::MANTISSA_DIGITS { id.0.into() } else { id.to_string().into() }
 }
 
 /// One message for each kind and receiver of which the server has sent more since the last poll.
 fn sent_between(before: &ServerStatus, now: &ServerStatus) -> impl Iterator<Item = Value> {
     let increased = now.sent.iter().filter(|(key, count)| before.sent.get(key).is_none_or(|before| *count > before));
-    increased.map(|((to, kind), _)| json!({ "from": now.id.0, "to": to.0, "kind": kind.name() }))
+    increased.map(|((to, kind), _)| json!({ "from": page_id(now.id), "to": page_id(*to), "kind": kind.name() }))
 }
 
 const NO_RESPONSE: &str = "no response";

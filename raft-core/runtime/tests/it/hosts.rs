@@ -44,7 +44,7 @@ impl Network {
 
     pub(crate) async fn start(&self, id: u32, disks: &Disks) -> Host<Disks> {
         let mut options = self.options.clone();
-        options.id = NodeId(id);
+        options.id = id.into();
         options.address = Some(id.to_string());
         let network = self.clone();
         let connect = move |inbox| {

@@ -75,7 +75,7 @@ async fn n10_a_group_with_different_initial_states_is_founded_once_it_is_opened_
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "server 2 was given another initial state")]
 async fn n10_a_test_cluster_with_different_initial_states_fails_its_test() {
-    TestCluster::start_with(2, |id| Journal(vec![id.0.into()]), |_| ()).await;
+    TestCluster::start_with(2, |id| Journal(vec![id.0]), |_| ()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,7 +144,7 @@ async fn found_without_election(network: &Network) -> [Raft<Journal>; 3] {
     servers
 }
 
-fn is_campaign_unless_of<const ID: u32>(message: &Message) -> bool {
+fn is_campaign_unless_of<const ID: u64>(message: &Message) -> bool {
     matches!(message.body, Body::PreVote(_) | Body::RequestVote(_)) && message.from != NodeId(ID)
 }
 

@@ -55,8 +55,9 @@ impl Network {
     /// Stops a server if it runs, and starts it with an empty disk.
     pub(crate) async fn wipe(&self, raft: &Raft<Journal>, change: fn(&mut RaftOptions)) -> Raft<Journal> {
         raft.shutdown().await.unwrap();
-        self.disks.lock().unwrap().remove(&raft.id().0);
-        self.start(raft.id().0, change).await
+        let id = raft.id().0.try_into().unwrap();
+        self.disks.lock().unwrap().remove(&id);
+        self.start(id, change).await
     }
 
     pub(crate) fn drop_if(&self, is_dropped: Filter) {
@@ -88,7 +89,7 @@ impl Transport for Link {
 }
 
 /// Whether server `ID` is the sender or the receiver.
-pub(crate) fn involves<const ID: u32>(message: &Message) -> bool {
+pub(crate) fn involves<const ID: u64>(message: &Message) -> bool {
     message.from == NodeId(ID) || message.to == NodeId(ID)
 }
 

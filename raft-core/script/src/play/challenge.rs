@@ -29,7 +29,7 @@ pub struct Challenge {
     goal: Goal,
     pub verdict: Verdict,
     /// For each term, the candidate that each server has voted for.
-    votes: BTreeMap<u64, BTreeMap<u32, u32>>,
+    votes: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// Whether x=1 has been in a majority of the logs.
     was_on_majority: bool,
 }
@@ -74,7 +74,7 @@ impl Challenge {
     }
 
     fn lost_entry(&mut self, cluster: &Cluster) -> Verdict {
-        let (holders, others): (Vec<u32>, Vec<u32>) =
+        let (holders, others): (Vec<u64>, Vec<u64>) =
             cluster.ids().partition(|id| cluster.log(*id).starts_with(&LOG_UP_TO_X));
         self.was_on_majority |= is_majority(cluster, holders.len());
         // The commands of the scene have not reached the starting position yet.
@@ -120,7 +120,7 @@ fn two_leaders(cluster: &Cluster) -> Verdict {
 }
 
 /// Returns whether the log of each voter ends in a later term than that of server `id` can.
-fn is_behind_all(cluster: &Cluster, id: u32, voters: &[u32]) -> bool {
+fn is_behind_all(cluster: &Cluster, id: u64, voters: &[u64]) -> bool {
     let last_term = |id| cluster.log(id).last().copied().unwrap_or(0);
     // A vote in flight may still let a candidate append an entry of its term.
     let reachable_term = if cluster.node(id).role() == RoleName::Candidate { cluster.term(id) } else { last_term(id) };

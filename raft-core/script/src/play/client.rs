@@ -22,7 +22,7 @@ pub struct Clients {
 
 #[derive(Clone, Serialize)]
 pub struct Client {
-    server: u32,
+    server: u64,
     command: String,
     /// `None` while the client waits. A later crash does not take a reply back, but a reply replaces [`NO_RESULT`].
     outcome: Option<String>,
@@ -117,12 +117,12 @@ impl Clients {
 }
 
 /// The commands that the state machine of a server has executed.
-pub fn executed(cluster: &Cluster, id: u32) -> Vec<String> {
+pub fn executed(cluster: &Cluster, id: u64) -> Vec<String> {
     cluster.applied[id as usize - 1].iter().map(notation::payload).collect()
 }
 
 /// The last write to a key that a server has executed, such as `x=1`.
-fn value(cluster: &Cluster, id: u32, key: &str) -> String {
+fn value(cluster: &Cluster, id: u64, key: &str) -> String {
     let prefix = format!("{key}=");
     executed(cluster, id).into_iter().rfind(|command| command.starts_with(&prefix)).unwrap_or("no value".into())
 }

@@ -18,7 +18,7 @@ pub use sentence::{Importance, Sentence, main_event};
 
 /// The effect of one input on a server.
 pub struct Transition {
-    pub id: u32,
+    pub id: u64,
     pub before: ServerState,
     pub after: ServerState,
     pub sent: Vec<Message>,
@@ -39,12 +39,12 @@ pub fn silence() -> Sentence {
     Sentence::new(text, Importance::Routine, Some("paper/election.rs tick_election"))
 }
 
-pub fn crash(id: u32) -> Sentence {
+pub fn crash(id: u64) -> Sentence {
     let text = format!("Server {id} crashes, and keeps only what is on its disk: its term, its vote and its log.");
     Sentence::new(text, Importance::Normal, None)
 }
 
-pub fn link(a: u32, b: u32, is_cut: bool) -> Sentence {
+pub fn link(a: u64, b: u64, is_cut: bool) -> Sentence {
     let state = if is_cut { "is cut: it delivers no messages, and neither server is notified" } else { "works again" };
     let text = format!("The link between servers {a} and {b} {state}.");
     Sentence::new(text, Importance::Normal, None)
@@ -364,7 +364,7 @@ impl Transition {
 }
 
 impl ServerState {
-    pub fn of(cluster: &Cluster, id: u32) -> Self {
+    pub fn of(cluster: &Cluster, id: u64) -> Self {
         let node = cluster.node(id);
         let (elapsed_ticks, _) = node.election_timer();
         let log = cluster.log(id);

@@ -12,7 +12,7 @@ use crate::notation;
 #[derive(Serialize)]
 pub struct Picture {
     servers: Vec<Server>,
-    cut: Vec<(u32, u32)>,
+    cut: Vec<(u64, u64)>,
     messages: Vec<MessageInFlight>,
     client: Option<Client>,
     /// Only a challenge has one.
@@ -21,12 +21,12 @@ pub struct Picture {
 
 #[derive(Serialize)]
 struct Server {
-    id: u32,
+    id: u64,
     trouble: Option<&'static str>,
     role: String,
     term: u64,
     votes: usize,
-    voted_for: Option<u32>,
+    voted_for: Option<u64>,
     timer: (u32, u32),
     member: bool,
     voter: bool,
@@ -38,13 +38,13 @@ struct Server {
     contents: Vec<String>,
     executed: Vec<String>,
     /// On a leader: the id, the `nextIndex` and the `matchIndex` of each follower.
-    followers: Vec<(u32, u64, u64)>,
+    followers: Vec<(u64, u64, u64)>,
 }
 
 #[derive(Serialize)]
 struct MessageInFlight {
-    from: u32,
-    to: u32,
+    from: u64,
+    to: u64,
     kind: &'static str,
     details: String,
 }
@@ -57,7 +57,7 @@ impl Picture {
     }
 }
 
-fn server(cluster: &Cluster, id: u32) -> Server {
+fn server(cluster: &Cluster, id: u64) -> Server {
     let node = cluster.node(id);
     let status = node.status();
     let followers = status.followers.iter();

@@ -12,7 +12,7 @@ use super::{Explanation, Play};
 use crate::cluster::{Cluster, ELECTION_TIMEOUT};
 
 impl Play {
-    pub(super) fn expire_timer(&mut self, id: u32) -> Result<Explanation, String> {
+    pub(super) fn expire_timer(&mut self, id: u64) -> Result<Explanation, String> {
         let status = self.cluster().node(id).status();
         if status.role == RoleName::Leader || !status.configuration.is_voter(status.id) {
             return Err(format!("server {id} cannot begin an election"));
@@ -59,7 +59,7 @@ fn is_last_message(cluster: &Cluster, message: &Message) -> bool {
 }
 
 /// The ticks by which the clock of a server advances while another timer runs for `duration`.
-fn ticks_without_leader(cluster: &Cluster, id: u32, duration: u32) -> u32 {
+fn ticks_without_leader(cluster: &Cluster, id: u64, duration: u32) -> u32 {
     if !has_lost_leader(cluster, id) {
         return 0;
     }
@@ -73,7 +73,7 @@ fn ticks_without_leader(cluster: &Cluster, id: u32, duration: u32) -> u32 {
 ///
 /// The shortest timer expires in the same tick in which the refusals end, so no clock setting avoids this. If both
 /// timers expired, the two servers would split the vote.
-fn blocking_follower(cluster: &Cluster, id: u32) -> Option<u32> {
+fn blocking_follower(cluster: &Cluster, id: u64) -> Option<u64> {
     let is_reachable = |other| !cluster.down.contains(&other) && !cluster.cut.contains(&(id, other));
     let refuses =
         |other| cluster.node(other).leader().is_some() && cluster.node(other).election_timer().0 < ELECTION_TIMEOUT;
@@ -87,7 +87,7 @@ fn blocking_follower(cluster: &Cluster, id: u32) -> Option<u32> {
 }
 
 /// Whether a server follows one that is cut off from it, has crashed, or no longer leads.
-fn has_lost_leader(cluster: &Cluster, id: u32) -> bool {
+fn has_lost_leader(cluster: &Cluster, id: u64) -> bool {
     let Some(NodeId(leader)) = cluster.node(id).leader() else { return false };
     !cluster.leaders().contains(&leader) || cluster.cut.contains(&(leader, id))
 }

@@ -12,7 +12,7 @@ use group::{JOINING_INCARNATION_MIN, TestGroup};
 #[test]
 fn correct_servers_are_accepted() {
     for seed in (0..12).step_by(raft_suite::internals::stride()) {
-        let mut group = TestGroup::new(seed, 3 + u32::try_from(seed % 3).unwrap(), 1);
+        let mut group = TestGroup::new(seed, 3 + seed % 3, 1);
         for _ in 0..6_000 {
             group.random_step();
         }
@@ -26,13 +26,13 @@ fn a_server_that_lost_its_disk_is_accepted() {
     for seed in (100..106).step_by(raft_suite::internals::stride()) {
         let mut group = TestGroup::new(seed, 5, 0);
         group.settle();
-        for round in 0..3_u32 {
+        for round in 0..3_u64 {
             for _ in 0..800 {
                 group.random_step();
             }
             group.heal();
-            let lost = 1 + group.rng.random_range(0..5_u32);
-            group.wipe(lost, Incarnation(JOINING_INCARNATION_MIN * u64::from(round + 1) + u64::from(lost)));
+            let lost = 1 + group.rng.random_range(0..5_u64);
+            group.wipe(lost, Incarnation(JOINING_INCARNATION_MIN * (round + 1) + lost));
             group.settle();
             // A server with a new disk gets its vote back only by being removed and added again.
             group.set_voters((1..=5).filter(|id| *id != lost), false);

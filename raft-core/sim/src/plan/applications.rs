@@ -4,7 +4,7 @@ use raft_core::replica::ClusterRequest;
 use rand::RngExt;
 
 use super::draw::down;
-use super::{FaultTarget, InjectedFault, RunPlan, ScheduledFault};
+use super::{FaultTarget, InjectedFault, RunPlan, ScheduledFault, number_of};
 use crate::time::{Rng, Time, between, chance, rng};
 
 impl RunPlan {
@@ -16,14 +16,14 @@ impl RunPlan {
         let duration = self.shape.duration;
         let end = if chance(rng, 100) { Time::secs(1) } else { between(rng, Time::ZERO, duration) };
         for id in self.shape.servers() {
-            let target = FaultTarget::Server(id.0);
+            let target = FaultTarget::Server(number_of(id));
             let mut faults = Vec::new();
             while chance(rng, 400) {
                 faults.push(InjectedFault::Upgrade { target, down: down(rng) });
                 faults.push(InjectedFault::Snapshot { target });
                 faults.push(InjectedFault::Rollback { target, down: down(rng) });
             }
-            if id.0 <= self.shape.voters || chance(rng, 500) {
+            if number_of(id) <= self.shape.voters || chance(rng, 500) {
                 faults.push(InjectedFault::Upgrade { target, down: down(rng) });
             }
             // Most plans have no such server, so that they still activate the version.

@@ -60,6 +60,7 @@ impl RunPlan {
             hosting: None,
             has_moves: false,
             begins_with_init: false,
+            has_large_ids: false,
             only_wrong_clock: None,
             first_start: FirstStart::Ordinary,
         };

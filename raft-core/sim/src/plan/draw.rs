@@ -15,7 +15,7 @@ use rand::RngExt;
 use super::scenarios::FaultScenario;
 use super::{
     ClusterShape, DiskProfile, FaultTarget, FirstStart, InjectedFault, NetworkProfile, RunPlan, ScheduledFault,
-    ServerLimits,
+    ServerLimits, number_of,
 };
 use crate::network::address;
 use crate::time::{Rng, Time, between, chance, exponential, rng};
@@ -51,8 +51,32 @@ impl RunPlan {
         plan.pause_lease_holders(&mut stream("paused leases"));
         plan.keep_only_requests(&mut stream("only requests"));
         plan.isolate_incidents(&mut stream("incidents"));
+        plan.enlarge_ids(&mut stream("large ids"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
+    }
+
+    /// In some plans the servers have large ids. One of them must be a founder, or the cluster might refuse the others.
+    fn enlarge_ids(&mut self, rng: &mut Rng) {
+        let shape = &mut self.shape;
+        shape.has_large_ids = shape.voters > 1 && shape.first_start != FirstStart::PreviousRelease && chance(rng, 200);
+        let enlarge = |id: &mut NodeId| *id = shape.id_of(number_of(*id));
+        for ScheduledFault { fault, .. } in &mut self.faults {
+            let InjectedFault::Request { change, .. } = fault else { continue };
+            match change {
+                ClusterRequest::AddVoter { id, address: at } | ClusterRequest::AddLearner { id, address: at } => {
+                    enlarge(id);
+                    *at = address(*id);
+                }
+                ClusterRequest::Promote { id }
+                | ClusterRequest::Remove { id }
+                | ClusterRequest::TransferLeadership { target: Some(id) } => enlarge(id),
+                ClusterRequest::SetMembers(change) => {
+                    change.voters.iter_mut().chain(&mut change.learners).for_each(enlarge);
+                }
+                _ => {}
+            }
+        }
     }
 
     /// Slows the clock of the leader during some partitions. In a minority, it then still leads after the others have
@@ -253,6 +277,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         hosting: None,
         has_moves: false,
         begins_with_init: false,
+        has_large_ids: false,
         only_wrong_clock: None,
         first_start: FirstStart::Ordinary,
     }
@@ -484,11 +509,12 @@ const TOGETHER: Time = Time::millis(10);
 
 /// Draws a request to change the members or the leader.
 pub(super) fn cluster_request(servers: u32, rng: &mut Rng) -> ClusterRequest {
-    let id = NodeId(rng.random_range(1..=servers));
+    let id = NodeId::from(rng.random_range(1..=servers));
     match rng.random_range(0..10) {
         0..3 => ClusterRequest::AddVoter { id, address: address(id) },
         3 => {
-            let (voters, learners) = (1..=servers).map(NodeId).partition(|server| *server == id || chance(rng, 700));
+            let (voters, learners) =
+                (1..=servers).map(NodeId::from).partition(|server| *server == id || chance(rng, 700));
             ClusterRequest::SetMembers(MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() })
         }
         4 => ClusterRequest::AddLearner { id, address: address(id) },

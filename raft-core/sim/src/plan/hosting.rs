@@ -37,8 +37,8 @@ impl RunPlan {
 
     /// Each move replaces a member by the server that the previous move has removed.
     fn add_moves(&mut self, rng: &mut Rng) {
-        let mut members: Vec<NodeId> = (1..=self.shape.voters).map(NodeId).collect();
-        let mut spare = NodeId(self.shape.voters + 1);
+        let mut members: Vec<NodeId> = (1..=self.shape.voters).map(NodeId::from).collect();
+        let mut spare = NodeId::from(self.shape.voters + 1);
         let mut at = between(rng, Time::ZERO, Time::secs(3));
         while at < self.shape.duration {
             let leaving = members.swap_remove(rng.random_range(0..members.len()));

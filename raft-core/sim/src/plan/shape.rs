@@ -12,7 +12,7 @@ pub struct ClusterShape {
     /// For a program that simulates several applications: the one that this plan is for. The simulator ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<String>,
-    /// The number of initial voters, with the ids from 1 on.
+    /// The number of initial voters, with the numbers from 1 on.
     pub voters: u32,
     /// Servers that run from the beginning but are not members.
     pub others: u32,
@@ -63,6 +63,9 @@ pub struct ClusterShape {
     /// Whether all servers wait to join, and the operator creates the cluster with `init`. There must be no `others`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub begins_with_init: bool,
+    /// Whether all servers but the first have ids above `u32::MAX`. Faults still name a server by its number.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_large_ids: bool,
     /// The only server whose wall clock is wrong. `None` means that all are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
@@ -113,8 +116,8 @@ impl ClusterShape {
 
     /// Whether the options of this server let it create a cluster by itself.
     pub(crate) const fn is_initial_member(&self, id: NodeId) -> bool {
-        let others_found = matches!(self.first_start, FirstStart::OneJoins) && id.0 < self.voters;
-        others_found || (id.0 <= self.voters && !self.begins_with_init)
+        let others_found = matches!(self.first_start, FirstStart::OneJoins) && number_of(id) < self.voters;
+        others_found || (number_of(id) <= self.voters && !self.begins_with_init)
     }
 
     /// The time of the operator's first call of `init`, if the plan begins with that.
@@ -123,9 +126,34 @@ impl ClusterShape {
     }
 
     pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<> {
-        (1..=self.voters.saturating_add(self.others)).map(NodeId)
+        self.first_servers(self.voters.saturating_add(self.others))
+    }
+
+    /// The ids of the servers with the numbers 1 to `count`, in ascending order.
+    pub(crate) fn first_servers(&self, count: u32) -> impl Iterator<Item = NodeId> + Clone + use<> {
+        let has_large_ids = self.has_large_ids;
+        (1..=count).map(move |number| id_of(number, has_large_ids))
+    }
+
+    /// The id of the server with this number.
+    pub(crate) const fn id_of(&self, number: u32) -> NodeId {
+        id_of(number, self.has_large_ids)
     }
 }
+
+/// A large id has the server's number in its upper half. Its lower half is the id of server 1, so code that truncates
+/// an id confuses the servers.
+const fn id_of(number: u32, has_large_ids: bool) -> NodeId {
+    if has_large_ids && number > 1 { NodeId(LARGE_ID_BITS | ((number as u64) << 32)) } else { NodeId(number as u64) }
+}
+
+/// Returns the number of a server, by which faults and the network name it.
+pub(crate) const fn number_of(id: NodeId) -> u32 {
+    if id.is_large() { ((id.0 & !LARGE_ID_BITS) >> 32) as u32 } else { id.0 as u32 }
+}
+
+/// The bits that all large ids share. The highest one would be the sign of an `i64`.
+const LARGE_ID_BITS: u64 = (1 << 63) | 1;
 
 /// The properties of all links.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ fn at(millis: u64, event: TraceEvent) -> TraceEntry {
     TraceEntry { at: Time::millis(millis), event }
 }
 
-fn sent(millis: u64, message: u64, from: u32, to: u32, words: &str) -> TraceEntry {
+fn sent(millis: u64, message: u64, from: u64, to: u64, words: &str) -> TraceEntry {
     let from = NodeId(from);
     let to = NodeId(to);
     let term = Term(1);
@@ -22,7 +22,7 @@ fn sent(millis: u64, message: u64, from: u32, to: u32, words: &str) -> TraceEntr
     at(millis, TraceEvent::Sent { message, from, to, term, words })
 }
 
-fn role(millis: u64, server: u32, role: RoleName) -> TraceEntry {
+fn role(millis: u64, server: u64, role: RoleName) -> TraceEntry {
     at(millis, TraceEvent::Role { server: NodeId(server), role, term: Term(1) })
 }
 

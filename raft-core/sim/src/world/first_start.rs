@@ -19,7 +19,7 @@ use raft_core::{LogIndex, NodeId, Storage};
 
 use super::{World, WorldEvent};
 use crate::oracle::check;
-use crate::plan::FirstStart;
+use crate::plan::{FirstStart, number_of};
 use crate::report::Failure;
 use crate::time::Time;
 use crate::trace::TraceEvent;
@@ -52,7 +52,7 @@ impl<S: Storage> World<'_, S> {
     pub(super) fn may_lose_founding_disk(&self, id: NodeId) -> bool {
         let shape = &self.plan.shape;
         // After the loss of a disk, a host opens its groups instead of creating them.
-        let is_founder = id.0 <= shape.voters && shape.hosting.is_none();
+        let is_founder = number_of(id) <= shape.voters && shape.hosting.is_none();
         self.is_founding() && is_founder && shape.voters >= 3 && self.founding.lost.is_none_or(|lost| lost == id)
     }
 
@@ -80,7 +80,7 @@ impl<S: Storage> World<'_, S> {
         let Some(id) = self.founding.lost else { return };
         let is_empty =
             |id| self.servers.get(id).and_then(|it| it.replica()).is_some_and(|it| it.status().last_index.0 == 0);
-        if self.founding.is_advised && (1..=self.plan.shape.voters).map(NodeId).all(is_empty) {
+        if self.founding.is_advised && self.plan.shape.first_servers(self.plan.shape.voters).all(is_empty) {
             return self.begin_again();
         }
         let settled = self.leader_node().filter(|leader| leader.configuration_index() <= leader.commit_index());
@@ -121,7 +121,7 @@ impl<S: Storage> World<'_, S> {
         }
         self.founding.is_advised |= self.founding.lost.is_some();
         let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
-        let mut founders = (1..=self.plan.shape.voters).map(NodeId);
+        let mut founders = self.plan.shape.first_servers(self.plan.shape.voters);
         let unheard = founders.find(|founder| *founder != id && !process.reported_empty.contains(founder));
         check(unheard.is_none(), "founding", || {
             format!("server {id} advises deleting directories without a report from server {unheard:?}")
@@ -152,7 +152,7 @@ impl<S: Storage> World<'_, S> {
         let Some(node) = self.servers.get(id).and_then(|server| Some(server.replica()?.node())) else { return Ok(()) };
         let shape = &self.plan.shape;
         let members = node.configuration();
-        let has_all = members.voters().iter().copied().eq((1..=shape.voters).map(NodeId));
+        let has_all = members.voters().iter().copied().eq(shape.first_servers(shape.voters));
         check(has_all, "founding", || format!("server {id} founds a cluster of only {members}"))?;
         check(!shape.begins_with_init || self.founding.is_init_called, "founding", || {
             format!("server {id} founds a cluster with a server that waits for init")

@@ -12,7 +12,7 @@ use raft_core::{Digest, Message, Node, NodeId, Storage};
 
 use super::World;
 use crate::oracle::check;
-use crate::plan::FirstStart;
+use crate::plan::{FirstStart, number_of};
 use crate::report::Failure;
 use crate::time::Time;
 
@@ -26,7 +26,7 @@ impl<S: Storage> World<'_, S> {
         let Some(server) = self.servers.get_mut(id).filter(|server| server.disk_fails_until.is_none()) else {
             return Ok(false);
         };
-        let is_first_disk = server.incarnation == Incarnation(id.0.into());
+        let is_first_disk = server.incarnation == Incarnation(number_of(id).into());
         let Some(process) = server.process.as_mut().filter(|process| process.held.is_none()) else { return Ok(false) };
         process.end_rest();
         let node = process.replica.node();

@@ -64,7 +64,7 @@ impl<S: Storage> World<'_, S> {
 
     /// Makes one call, unless the server is down or paused. If the call has a list, that ends with server `last`.
     fn call_init(&mut self, id: NodeId, last: u32, must_fail: bool) -> Result<(), Failure> {
-        let listed = (1..=last).map(NodeId);
+        let listed = self.plan.shape.first_servers(last);
         let with_addresses =
             listed.clone().fold(Configuration::new(listed), |all, id| all.with_address(id, address(id)));
         let members = chance(&mut self.fault_rng, LIST_PERMILLE).then_some(with_addresses);

@@ -10,7 +10,7 @@ use raft_core::{Configuration, Entry, LogIndex, Message, NodeId, Payload, Storag
 
 use super::World;
 use crate::oracle::check;
-use crate::plan::FirstStart;
+use crate::plan::{FirstStart, number_of};
 use crate::report::Failure;
 
 impl<S: Storage> World<'_, S> {
@@ -22,8 +22,8 @@ impl<S: Storage> World<'_, S> {
         }
         // That release recorded at least a quorum.
         let recorded = if shape.voters >= 3 { shape.voters - 1 } else { shape.voters };
-        let mut members = Configuration::new((1..=shape.voters).map(NodeId));
-        for server in self.servers.iter().filter(|server| server.id.0 <= recorded) {
+        let mut members = Configuration::new(shape.first_servers(shape.voters));
+        for server in self.servers.iter().filter(|server| number_of(server.id) <= recorded) {
             members = members.with_incarnation(server.id, server.incarnation);
         }
 
@@ -32,7 +32,7 @@ impl<S: Storage> World<'_, S> {
         let entries: Vec<Entry> =
             (1..).zip(payloads).map(|(index, payload)| Entry { index: LogIndex(index), term, payload }).collect();
         let hard_state = HardState { current_term: term, lineage: LineageId(1), ..HardState::default() };
-        for id in (1..=recorded).map(NodeId) {
+        for id in shape.first_servers(recorded) {
             let append = WriteOp::Append { entries: entries.clone().into(), digests: None };
             self.write_offline(id, [WriteOp::HardState(hard_state), append]).map_err(|error| {
                 Failure::new("starts", format!("the disk of server {id} cannot be written: {error}"))
@@ -43,7 +43,8 @@ impl<S: Storage> World<'_, S> {
 
     /// Whether this server speaks protocol 28. The bits of the seed decide that.
     pub(super) fn speaks_28(&self, id: NodeId) -> bool {
-        self.plan.shape.first_start == FirstStart::PreviousRelease && self.plan.seed.rotate_right(id.0) & 1 == 1
+        self.plan.shape.first_start == FirstStart::PreviousRelease
+            && self.plan.seed.rotate_right(number_of(id)) & 1 == 1
     }
 
     /// Removes the mark from a message from or to an old server, and checks that it gets none that it couldn't decode.

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
     use crate::types::NodeId;
 
-    fn of(ids: &[u32]) -> Configuration {
+    fn of(ids: &[u64]) -> Configuration {
         Configuration::new(ids.iter().copied().map(NodeId))
     }
 

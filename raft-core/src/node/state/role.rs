@@ -187,7 +187,7 @@ impl Leader {
     fn position(&self, id: NodeId) -> Option<usize> {
         let is_at = |at: usize| self.followers.get(at).is_some_and(|(follower, _)| *follower == id);
         let (first, _) = self.followers.first()?;
-        let guess = usize::try_from(id.0.checked_sub(first.0)?).ok()?;
+        let guess = usize::try_from(id.0.checked_sub(first.0)?).unwrap_or(usize::MAX);
         if is_at(guess) {
             return Some(guess);
         }

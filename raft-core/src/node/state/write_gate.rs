@@ -150,16 +150,16 @@ mod tests {
     use crate::types::message::HeartbeatResponse;
     use crate::types::{NodeId, Term};
 
-    fn to(peer: u32, body: Body) -> Message {
+    fn to(peer: u64, body: Body) -> Message {
         Message::new(NodeId(1), NodeId(peer), Term(1), body)
     }
 
-    fn accepted(peer: u32, index: u64) -> Message {
+    fn accepted(peer: u64, index: u64) -> Message {
         let match_index = LogIndex(index);
         to(peer, Body::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }))
     }
 
-    fn rejected(peer: u32, index: u64) -> Message {
+    fn rejected(peer: u64, index: u64) -> Message {
         let hint_index = LogIndex(0);
         let hint_term = Term(0);
         let prev_log_index = LogIndex(index);
@@ -167,7 +167,7 @@ mod tests {
         to(peer, Body::AppendEntriesResponse(response))
     }
 
-    fn heartbeat_response(peer: u32, round: u64) -> Message {
+    fn heartbeat_response(peer: u64, round: u64) -> Message {
         to(peer, Body::HeartbeatResponse(HeartbeatResponse { round, is_watched: true }))
     }
 

@@ -346,7 +346,7 @@ const CONTACT_TIMEOUTS: u64 = 16;
 mod tests {
     use super::*;
 
-    pub(in crate::replica) fn contact(id: u32, address: &str, added_at: u64) -> Contact {
+    pub(in crate::replica) fn contact(id: u64, address: &str, added_at: u64) -> Contact {
         Contact { id: NodeId(id), address: address.into(), added_at: LogIndex(added_at) }
     }
 

@@ -80,6 +80,11 @@ impl OpenRequest {
         if let ClusterRequest::Activate { version } = self.attempt.change { Some(version) } else { None }
     }
 
+    /// Whether `attempt` is the current one.
+    pub(super) fn has_attempt(&self, attempt: &Attempt) -> bool {
+        self.attempt.token == attempt.token
+    }
+
     pub(super) const fn is_confirmed(&self) -> bool {
         self.confirmed.is_some()
     }

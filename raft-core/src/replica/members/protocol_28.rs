@@ -1,10 +1,12 @@
 //! The parts of a rejoin, a membership request, an activation and a comparison of clocks that only a cluster with
 //! servers of release 0.4.0 needs.
 //!
-//! That release doesn't [adopt the new rules](StateMachine::adopt_new_rules), so the others must not begin to.
+//! That release doesn't [adopt the new rules](StateMachine::adopt_new_rules), so the others must not begin to. It
+//! can't read an id above `u32::MAX` either, so such a server is only added once the cluster has adopted them, or if
+//! the cluster has had such a member from its beginning.
 //!
-//! Nor does it understand a vacant seat (`rejoin.rs`). Unless all members and the new disk speak protocol 29, a
-//! voter therefore gets its new disk as a learner:
+//! Nor does that release understand a vacant seat (`rejoin.rs`). Unless all members and the new disk speak protocol 29,
+//! a voter therefore gets its new disk as a learner:
 //!
 //! ```text
 //!   old disk, voter ──joint consensus──> old disk, learner ──> new disk, learner ──caught up──> new disk, voter
@@ -24,10 +26,10 @@ use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
-use crate::types::NodeId;
 use crate::types::error::Refusal;
-use crate::types::message::cluster_request::{ClusterRequest, Content, Response, Verdict};
+use crate::types::message::cluster_request::{Attempt, ClusterRequest, Content, Response, Verdict};
 use crate::types::quorum::Configuration;
+use crate::types::{LogIndex, NodeId};
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins a comparison of clocks (`clocks.rs`) with a server that may not be able to decode `AskClock`. Release
@@ -35,6 +37,43 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// after which this server can ask too.
     pub(super) fn open_clock_exchange(&mut self, to: NodeId) {
         self.send(self.cluster_message(to, None, Content::AskVersions).marked());
+    }
+}
+
+// Large ids.
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Whether this server's state shows that release 0.4.0 can't run the cluster any more.
+    pub(super) fn has_left_0_4(&self) -> bool {
+        // The origins include all former members.
+        let ids = self.node.configuration().members().into_iter();
+        self.facts.has_new_rules || ids.chain(self.apply_state.origins.highest_id()).any(NodeId::is_large)
+    }
+
+    /// Checks on the leader that adding server `id` brings no large id to release 0.4.0, now or after a rollback.
+    pub(in crate::replica) fn check_id_is_readable(&self, id: NodeId) -> Result<(), Refusal> {
+        if !id.is_large() || self.has_left_0_4() {
+            return Ok(());
+        }
+        // The entry that adopts the new rules may be committed, but not applied yet.
+        if !self.has_applied_as_leader(LogIndex(0)) || self.facts.version != self.apply_state.version() {
+            return Err(Refusal::ChangeInProgress);
+        }
+        if self.begins_with_new_rules() { Ok(()) } else { Err(Refusal::LargeId { id }) }
+    }
+
+    /// Sends an attempt that names a large `id`, once a recent greeting has shown that the leader can decode it. This
+    /// server can't refuse the request by its own state, which may be behind the leader's.
+    pub(super) fn send_attempt_with_large_id(&mut self, attempt: Attempt, id: NodeId) {
+        let Some(leader) = self.node.leader() else { return };
+        let recently = self.node.now().saturating_sub(self.election_timeouts(1));
+        if !self.node.knows_protocol_since(leader, recently) {
+            self.send(self.node.opening_greeting(leader));
+        } else if self.node.speaks_29(leader) {
+            self.send_to_leader(&Content::Request(attempt));
+        } else {
+            let refusal = Some(Refusal::LargeId { id });
+            self.end_requests(|_, open| if open.has_attempt(&attempt) { Some(open.cancelled(refusal)) } else { None });
+        }
     }
 }
 

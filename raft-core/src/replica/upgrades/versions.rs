@@ -245,6 +245,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// [`discovery_ticks`](crate::Config::discovery_ticks), in which the transport can connect.
     pub(in crate::replica) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
+        self.check_id_is_readable(id)?;
         let waited = self.upgrades.versions.asked.get(&id).map(|asked| self.node.now().saturating_sub(asked.start));
         let is_silent = waited.is_some_and(|ticks| ticks >= self.node.config().discovery_ticks.into());
         match self.check_support(id, self.active_version()) {

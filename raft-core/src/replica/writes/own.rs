@@ -191,7 +191,7 @@ impl OwnWrites {
         position.into_iter().flat_map(|position| {
             let repeated = self.sent.iter().skip(position).map(|sent| sent.payload.len());
             let sendable = self.unsent.iter().take(self.sendable());
-            repeated.chain(sendable.map(|unsent| unsent.batch.len().saturating_add(Batch::HEADER_LEN)))
+            repeated.chain(sendable.map(|unsent| unsent.batch.len().saturating_add(Batch::header_len(self.id))))
         })
     }
 
@@ -437,7 +437,7 @@ impl OwnWrites {
         self.window.confirm(self.floor, self.last_number());
         let sent = self.sent.pop_front()?;
         self.floor = self.floor.saturating_add(1);
-        self.bytes = self.bytes.saturating_sub(sent.payload.len().saturating_sub(Batch::HEADER_LEN));
+        self.bytes = self.bytes.saturating_sub(sent.payload.len().saturating_sub(Batch::header_len(self.id)));
         Some(sent)
     }
 

@@ -182,7 +182,8 @@ impl ApplyState {
     /// | 28 per origin | its id (4), its boot id, the index of its first batch, and the number of its last one (8 each) |
     /// | 8 | only during a dispute: the index of the disputed entry |
     ///
-    /// An *origin* is a server that is or was a member. The origins are sorted by id.
+    /// An *origin* is a server that is or was a member. The origins are sorted by id. An id above `u32::MAX` takes
+    /// 12 bytes: four zeros, and then the id.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.version.to_le_bytes().to_vec();
@@ -213,19 +214,9 @@ impl ApplyState {
         let term = Term(term & !HAS_SKIPPED);
 
         // The origins have no count. The index of a dispute is shorter than an origin, so it is what remains.
-        let (origins, disputed) = match bytes.as_chunks::<{ Origins::BYTES_PER_ORIGIN }>() {
-            (origins, []) => (origins, None),
-            (origins, index) => (origins, Some(LogIndex(u64::from_le_bytes(index.try_into().ok()?)))),
-        };
-        Some(Self {
-            version,
-            term,
-            term_start,
-            now,
-            origins: Origins::decode(origins.as_flattened())?,
-            disputed,
-            skipped,
-        })
+        let origins = Origins::decode(&mut bytes)?;
+        let disputed = if bytes.is_empty() { None } else { Some(LogIndex(u64::from_le_bytes(bytes.try_into().ok()?))) };
+        Some(Self { version, term, term_start, now, origins, disputed, skipped })
     }
 }
 
@@ -257,6 +248,7 @@ const HAS_SKIPPED: u64 = 1 << 63;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::NodeId;
     use crate::types::entry::batch::Batch;
 
     fn admit(state: &mut ApplyState, term: u64, stamp: Stamp) -> AdmittedBatch {
@@ -306,5 +298,18 @@ mod tests {
         let disputed = ApplyState { disputed: Some(LogIndex(9)), ..state };
         assert_eq!(ApplyState::from_bytes(&disputed.to_bytes()), Some(disputed));
         assert_eq!([27, 55].map(|length| ApplyState::from_bytes(&[7; 56][..length])), [None, None]);
+    }
+
+    #[test]
+    fn origins_with_large_ids_are_decoded_unchanged_with_and_without_a_dispute() {
+        // Seven long ids add as many bytes as two origins have.
+        for large_ids in 0..=8 {
+            let members = Configuration::new((1..=large_ids).map(|id| NodeId(id << 32)).chain([NodeId(1)]));
+            for disputed in [None, Some(LogIndex(0)), Some(LogIndex(9))] {
+                let mut state = ApplyState { disputed, ..ApplyState::new() };
+                state.origins.set_members(LogIndex(1), &members);
+                assert_eq!(ApplyState::from_bytes(&state.to_bytes()), Some(state));
+            }
+        }
     }
 }

@@ -8,10 +8,11 @@
 //!   command:   length (4 bytes) │ Condition (12 bytes, only if the highest bit of the length is set) │ bytes
 //! ```
 //!
-//! All numbers are little-endian. The header and the stamp have a fixed size, so they can be written after the
-//! commands.
+//! All numbers are little-endian. A batch reserves the space for the header and the stamp, so they can be written after
+//! the commands. The header has 8 more bytes if its origin has a large id (`id_encoding.rs`).
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -83,11 +84,16 @@ impl Default for Batch {
 }
 
 impl Batch {
-    /// The size of a payload without commands.
+    /// The size of a payload without commands, unless its origin has a large id.
     pub(crate) const HEADER_LEN: usize = BatchHeader::LEN + Stamp::LEN;
 
     /// The size of the largest command. A larger length would set the bit [`HAS_CONDITION`].
     pub(crate) const COMMAND_BYTES_MAX: u32 = HAS_CONDITION - 1;
+
+    /// Returns the size of a payload from this origin without commands.
+    pub(crate) const fn header_len(origin: NodeId) -> usize {
+        if origin.is_large() { Self::HEADER_LEN + NodeId::LONG_FORM_EXTRA_LEN } else { Self::HEADER_LEN }
+    }
 
     /// Creates an empty batch with room for this many bytes of commands. Its header and its stamp are zero.
     pub(crate) fn with_capacity(command_bytes: usize) -> Self {
@@ -159,12 +165,22 @@ impl Batch {
 }
 
 impl BatchHeader {
-    /// The encoded size: 4 bytes for the origin, and 8 for each other field.
+    /// The usual encoded size: 4 bytes for the origin, and 8 for each other field.
     const LEN: usize = 36;
+
+    /// Returns the size of the header with which `payload` begins.
+    const fn len_in(payload: &[u8]) -> usize {
+        match payload {
+            // A batch without an origin has a header of zeros, while a large id follows only four of them.
+            [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, ..] => Self::LEN,
+            [0, 0, 0, 0, ..] => Self::LEN + NodeId::LONG_FORM_EXTRA_LEN,
+            _ => Self::LEN,
+        }
+    }
 
     /// Decodes the header of a payload. Returns `None` if the batch has no origin, or if the payload is too short.
     pub(crate) fn of(mut payload: &[u8]) -> Option<Self> {
-        let origin = NodeId(payload.try_get_u32_le().ok()?);
+        let origin = NodeId::decode(&mut payload).filter(|origin| *origin != NodeId(0))?;
         let mut field = || payload.try_get_u64_le().ok();
         let header = Self { origin, boot_id: field()?, since: LogIndex(field()?), number: field()?, floor: field()? };
         // An origin numbers its batches from 1.
@@ -185,9 +201,13 @@ impl BatchHeader {
         }
     }
 
-    fn write(&self, payload: &mut [u8]) {
-        let Some(mut header) = payload.get_mut(..Self::LEN) else { return };
-        header.put_u32_le(self.origin.0);
+    /// Replaces the header of `payload`, which has this origin or none.
+    fn write(&self, payload: &mut Vec<u8>) {
+        if self.origin.is_large() && Self::len_in(payload) == Self::LEN {
+            payload.splice(..0, [0; NodeId::LONG_FORM_EXTRA_LEN]);
+        }
+        let Some(mut header) = payload.get_mut(..Batch::header_len(self.origin)) else { return };
+        self.origin.encode_into(&mut header);
         for field in [self.boot_id, self.since.0, self.number, self.floor] {
             header.put_u64_le(field);
         }
@@ -203,9 +223,15 @@ impl Stamp {
     const RECOVERS: u8 = 2;
     const ADOPTS_NEW_RULES: u8 = 4;
 
+    /// Returns the place of the stamp in `payload`. The commands follow it.
+    const fn range_in(payload: &[u8]) -> Range<usize> {
+        let start = BatchHeader::len_in(payload);
+        start..start + Self::LEN
+    }
+
     /// Decodes the stamp of a payload. It is all zeros if the payload is too short.
     pub(crate) fn of(payload: &[u8]) -> Self {
-        let Some(mut stamp) = payload.get(BatchHeader::LEN..Batch::HEADER_LEN) else { return Self::default() };
+        let Some(mut stamp) = payload.get(Self::range_in(payload)) else { return Self::default() };
         let since_election = stamp.get_u64_le();
         let unix = stamp.get_u64_le();
         let version = stamp.get_u32_le();
@@ -228,7 +254,7 @@ impl Stamp {
     }
 
     fn write(&self, payload: &mut [u8]) {
-        let Some(mut stamp) = payload.get_mut(BatchHeader::LEN..Batch::HEADER_LEN) else { return };
+        let Some(mut stamp) = payload.get_mut(Self::range_in(payload)) else { return };
         stamp.put_u64_le(self.since_election);
         stamp.put_u64_le(self.unix);
         stamp.put_u32_le(self.version);
@@ -243,7 +269,7 @@ impl<'a> Commands<'a> {
     /// Decodes the payload of a log entry.
     #[must_use]
     pub const fn of(payload: &'a [u8]) -> Self {
-        match payload.split_at_checked(Batch::HEADER_LEN) {
+        match payload.split_at_checked(Stamp::range_in(payload).end) {
             Some((_, rest)) => Self { rest, has_header: true },
             None => Self { rest: payload, has_header: false },
         }
@@ -337,6 +363,26 @@ mod tests {
         let payload = stamp.put_on(batch.into_payload());
         assert!(Commands::of(&payload).with_conditions().eq(commands));
         assert_eq!(Stamp::of(&payload), stamp);
+    }
+
+    #[test]
+    fn the_header_of_any_origin_leaves_the_stamp_and_the_commands_intact() {
+        for origin in [1, u32::MAX.into(), 1 << 32, u64::MAX].map(NodeId) {
+            let mut batch = Batch::default();
+            assert!(batch.push(b"one"));
+            let mut header = BatchHeader { origin, boot_id: 0, since: LogIndex(2), number: 3, floor: 1 };
+            let mut payload = batch.into_numbered_payload(&header, &Stamp::default());
+
+            // The origin sends the batch again, and the leader stamps it.
+            header.floor = 3;
+            header.replace_in(&mut payload, &Stamp::default());
+            let stamp = Stamp { since_election: 4, unix: 5, version: 6, activates: true, ..Stamp::default() };
+            let payload = stamp.put_on(payload);
+
+            assert_eq!((BatchHeader::of(&payload), Stamp::of(&payload)), (Some(header), stamp));
+            assert!(Commands::of(&payload).eq([b"one"]));
+            assert_eq!(payload.len(), Batch::header_len(origin) + Batch::counted_bytes(b"one"));
+        }
     }
 
     #[test]

@@ -48,8 +48,8 @@ impl OriginState {
 }
 
 impl Origins {
-    /// The encoded size of one origin: 4 bytes for its id, and 8 for each field of its [`OriginState`].
-    pub(crate) const BYTES_PER_ORIGIN: usize = 28;
+    /// The smallest encoded size of one origin: 4 bytes for its id, and 8 for each field of its [`OriginState`].
+    const ORIGIN_BYTES_MIN: usize = 28;
 
     pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
@@ -94,21 +94,28 @@ impl Origins {
         self.0.get(&origin).copied()
     }
 
-    /// Appends all origins by ascending id, little-endian. There is no count, so the caller must know where they end.
+    /// Returns the highest id of a server that is or was a member.
+    pub(crate) fn highest_id(&self) -> Option<NodeId> {
+        self.0.keys().next_back().copied()
+    }
+
+    /// Appends all origins by ascending id, little-endian. There is no count, so only something shorter than an
+    /// origin may follow.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
         for (origin, origin_state) in &self.0 {
-            bytes.extend(origin.0.to_le_bytes());
+            origin.encode_into(bytes);
             bytes.extend(origin_state.boot_id.to_le_bytes());
             bytes.extend(origin_state.opened.0.to_le_bytes());
             bytes.extend(origin_state.last.to_le_bytes());
         }
     }
 
-    /// Decodes the result of [`encode_into`](Self::encode_into). Returns `None` if the last origin is incomplete.
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    /// Takes the result of [`encode_into`](Self::encode_into) from the front of `bytes`, and leaves a rest that is too
+    /// short for an origin.
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let mut origins = Self::new();
-        while !bytes.is_empty() {
-            let origin = NodeId(bytes.try_get_u32_le().ok()?);
+        while bytes.len() >= Self::ORIGIN_BYTES_MIN {
+            let origin = NodeId::decode(bytes)?;
             let mut field = || bytes.try_get_u64_le().ok();
             origins.0.insert(origin, OriginState { boot_id: field()?, opened: LogIndex(field()?), last: field()? });
         }

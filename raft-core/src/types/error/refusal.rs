@@ -240,6 +240,19 @@ pub enum Refusal {
         /// The only voter.
         id: NodeId,
     },
+    /// Release 0.4.0 can't read an id above `u32::MAX`. The cluster may still be rolled back to that release, because
+    /// it hasn't [adopted the new rules](crate::StateMachine::has_new_rules), or its leader runs it.
+    #[error(
+        "server id {id} is above 4294967295, so release 0.4.0 can't read it: upgrade all servers and activate the next \
+         version, which rules out a rollback, or use smaller ids"
+    )]
+    LargeId {
+        /// The id.
+        id: NodeId,
+    },
+    /// The request names the id 0, which is reserved.
+    #[error("0 is not a valid server id: ids begin at 1")]
+    ZeroId,
 }
 
 impl Refusal {
@@ -275,6 +288,7 @@ impl Refusal {
             | Self::Skipped
             | Self::Unchanged
             | Self::EmptyVoters
+            | Self::ZeroId
             | Self::NotVoter { .. }
             | Self::NoMember { .. }
             | Self::AddressTaken { .. }
@@ -293,7 +307,8 @@ impl Refusal {
             | Self::InactiveVersion { .. }
             | Self::UnsupportedVersion { .. }
             | Self::UpgradeDiffers { .. }
-            | Self::FoundsAlone { .. } => false,
+            | Self::FoundsAlone { .. }
+            | Self::LargeId { .. } => false,
         }
     }
 }

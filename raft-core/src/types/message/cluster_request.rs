@@ -249,6 +249,17 @@ impl ClusterRequest {
         }
     }
 
+    /// Returns all ids in the request.
+    pub(crate) fn ids(&self) -> Vec<NodeId> {
+        match self {
+            Self::SetMembers(MembershipChange { voters, learners, addresses, .. }) => {
+                voters.iter().chain(learners).chain(addresses.iter().map(|(id, _)| id)).copied().collect()
+            }
+            Self::TransferLeadership { target } => Vec::from_iter(*target),
+            _ => Vec::from_iter(self.member()),
+        }
+    }
+
     /// Returns the address that the request has for server `id`, which is empty if it has none. Returns `None` if `id`
     /// is neither the request's [`member`](Self::member) nor one of the members that it sets.
     pub(crate) fn address_of_added(&self, id: NodeId) -> Option<String> {

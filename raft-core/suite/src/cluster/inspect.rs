@@ -9,17 +9,17 @@ use super::{Cluster, position};
 impl<S: Storage, O> Cluster<S, O> {
     /// A node.
     #[must_use]
-    pub fn node(&self, id: u32) -> &Node<S> {
+    pub fn node(&self, id: u64) -> &Node<S> {
         &self.nodes[position(id)]
     }
 
     /// A node. A step through this reference performs no actions.
-    pub fn node_mut(&mut self, id: u32) -> &mut Node<S> {
+    pub fn node_mut(&mut self, id: u64) -> &mut Node<S> {
         &mut self.nodes[position(id)]
     }
 
     /// The ids.
-    pub fn ids(&self) -> impl Iterator<Item = u32> + use<S, O> {
+    pub fn ids(&self) -> impl Iterator<Item = u64> + use<S, O> {
         (1..).take(self.nodes.len())
     }
 
@@ -31,25 +31,25 @@ impl<S: Storage, O> Cluster<S, O> {
 
     /// The leaders of all terms.
     #[must_use]
-    pub fn leaders(&self) -> Vec<u32> {
+    pub fn leaders(&self) -> Vec<u64> {
         self.ids().filter(|id| self.node(*id).role() == RoleName::Leader).collect()
     }
 
     /// The term of a node.
     #[must_use]
-    pub fn term(&self, id: u32) -> u64 {
+    pub fn term(&self, id: u64) -> u64 {
         self.node(id).current_term().0
     }
 
     /// The commit index of a node.
     #[must_use]
-    pub fn commit(&self, id: u32) -> u64 {
+    pub fn commit(&self, id: u64) -> u64 {
         self.node(id).commit_index().0
     }
 
     /// The terms in a node's log.
     #[must_use]
-    pub fn log(&self, id: u32) -> Vec<u64> {
+    pub fn log(&self, id: u64) -> Vec<u64> {
         all_entries(self.node(id)).iter().map(|entry| entry.term.0).collect()
     }
 }

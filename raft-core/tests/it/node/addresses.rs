@@ -7,13 +7,13 @@ use raft_core::{Action, Event, NodeId};
 
 use crate::support::cluster::{Cluster, elected, elected_with_spares};
 
-fn change_addresses(voters: &[u32], addresses: &[(u32, &str)]) -> Event {
+fn change_addresses(voters: &[u64], addresses: &[(u64, &str)]) -> Event {
     let voters = voters.iter().copied().map(NodeId).collect();
     let addresses = addresses.iter().map(|(id, address)| (NodeId(*id), (*address).into())).collect();
     Event::ChangeMembership(MembershipChange { voters, learners: Vec::new(), catch_up: true, addresses })
 }
 
-fn addresses(cluster: &Cluster, id: u32) -> Vec<(u32, String)> {
+fn addresses(cluster: &Cluster, id: u64) -> Vec<(u64, String)> {
     let configuration = cluster.node(id).status().configuration;
     let known = |id: NodeId| configuration.address(id).map(|address| (id.0, address.to_owned()));
     configuration.members().into_iter().filter_map(known).collect()

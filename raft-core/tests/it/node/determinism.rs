@@ -24,7 +24,7 @@ fn trace(seed: u64) -> String {
         // Knuth's MMIX generator. Its high bits are the most random.
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let choice = random >> 33;
-        let node = 1 + (choice / 64 % 3) as u32;
+        let node = 1 + choice / 64 % 3;
         let in_flight = cluster.network.len();
         match choice % 64 {
             0..12 => cluster.tick(node, 1 + (choice / 256 % 6) as u32),

@@ -16,7 +16,7 @@ use crate::support::founders::{
 /// Long enough for a server to report what it waits for.
 const LONG_WAIT: u32 = 2 * DISCOVERY_TICKS;
 
-fn durable(cluster: &Cluster, id: u32) -> HardState {
+fn durable(cluster: &Cluster, id: u64) -> HardState {
     cluster.node(id).storage().durable().hard_state().unwrap()
 }
 
@@ -33,7 +33,7 @@ fn pending_writes(cluster: &Cluster) -> [usize; 3] {
 }
 
 /// Returns a server's notices about obstacles to the founding.
-fn obstacles(cluster: &Cluster, id: u32) -> Vec<Notice> {
+fn obstacles(cluster: &Cluster, id: u64) -> Vec<Notice> {
     notices(cluster, id, |notice| matches!(notice, Notice::MemberAwaited { .. } | Notice::FoundingBlocked(_)))
 }
 

@@ -34,8 +34,8 @@ fn digest() -> impl Strategy<Value = Option<Digest>> {
 }
 
 fn configuration() -> impl Strategy<Value = Configuration> {
-    let ids = || prop::collection::vec((0_u32..5).prop_map(NodeId), 0..4);
-    let incarnations = prop::collection::vec((0_u32..5, incarnation()), 0..4);
+    let ids = || prop::collection::vec((0_u64..5).prop_map(NodeId), 0..4);
+    let incarnations = prop::collection::vec((0_u64..5, incarnation()), 0..4);
     (ids(), ids(), ids(), incarnations).prop_map(|(voters, outgoing, learners, incarnations)| {
         let members = Configuration::joint(voters, outgoing, learners);
         incarnations
@@ -158,8 +158,8 @@ fn body() -> impl Strategy<Value = Body> {
 
 fn message() -> impl Strategy<Value = Event> {
     (
-        0_u32..5,
-        prop_oneof![9 => Just(1_u32), 1 => 0_u32..5],
+        0_u64..5,
+        prop_oneof![9 => Just(1_u64), 1 => 0_u64..5],
         term(),
         body(),
         incarnation(),
@@ -176,7 +176,7 @@ fn message() -> impl Strategy<Value = Event> {
 
 /// Mostly the servers 1 to 3 with the disks 1 to 3. A peer chooses every field, so this decodes them like a transport.
 fn proposal() -> impl Strategy<Value = Option<Proposal>> {
-    let disks = |members: Configuration, id: u32| members.with_incarnation(NodeId(id), Incarnation(id.into()));
+    let disks = |members: Configuration, id: u64| members.with_incarnation(NodeId(id), Incarnation(id));
     let plausible = (1..=3).fold(Configuration::new([1, 2, 3].map(NodeId)), disks);
     let members = prop_oneof![
         2 => Just(plausible.clone()),
@@ -188,9 +188,9 @@ fn proposal() -> impl Strategy<Value = Option<Proposal>> {
     (members, 0_u32..3, promised).prop_map(|fields| codec::decode(&codec::encode(&fields)).ok())
 }
 
-fn report(from: u32) -> impl Strategy<Value = Result<EmptyServer, InitRefusal>> {
-    let id = prop_oneof![9 => Just(from), 1 => 0_u32..5];
-    let listed = prop_oneof![3 => Just(vec![1, 2, 3]), 1 => prop::collection::vec(0_u32..5, 0..4)];
+fn report(from: u64) -> impl Strategy<Value = Result<EmptyServer, InitRefusal>> {
+    let id = prop_oneof![9 => Just(from), 1 => 0_u64..5];
+    let listed = prop_oneof![3 => Just(vec![1, 2, 3]), 1 => prop::collection::vec(0_u64..5, 0..4)];
     (id, 0_u64..4, 0_u64..2, 0_u64..2, any::<bool>(), listed).prop_map(
         |(id, disk, term, lineage, has_joined, listed)| {
             let stored =
@@ -201,7 +201,7 @@ fn report(from: u32) -> impl Strategy<Value = Result<EmptyServer, InitRefusal>> 
 }
 
 fn greeting() -> impl Strategy<Value = Event> {
-    let sender = (0_u32..5).prop_flat_map(|from| (Just(from), report(from)));
+    let sender = (0_u64..5).prop_flat_map(|from| (Just(from), report(from)));
     let lineage = prop_oneof![9 => Just(0_u64), 1 => 1_u64..3];
     (sender, lineage, any::<(bool, bool)>(), prop::option::of(incarnation()), (term(), index()), proposal()).prop_map(
         |((from, report), lineage, (is_response, is_empty), receiver, committed, proposal)| {
@@ -211,11 +211,7 @@ fn greeting() -> impl Strategy<Value = Event> {
             let greeting =
                 Greeting { is_response, is_empty, receiver, settings, committed, report, initial_state_hash, proposal };
             let message = Message::new(NodeId(from), NodeId(1), Term(0), Body::Greeting(Box::new(greeting)));
-            Event::Message(Message {
-                lineage: LineageId(lineage),
-                from_incarnation: Incarnation(from.into()),
-                ..message
-            })
+            Event::Message(Message { lineage: LineageId(lineage), from_incarnation: Incarnation(from), ..message })
         },
     )
 }
@@ -233,9 +229,9 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (0_u64..9).prop_map(|read| Event::Read(ReadId(read))),
         1 => state_report().prop_map(Event::StateDigested),
         1 => change,
-        1 => (0_u32..5).prop_map(|id| Event::TransferLeadership(NodeId(id))),
+        1 => (0_u64..5).prop_map(|id| Event::TransferLeadership(NodeId(id))),
         1 => Just(Event::ResignLeadership),
-        1 => (0_u32..5).prop_map(|id| Event::Unreachable(NodeId(id))),
+        1 => (0_u64..5).prop_map(|id| Event::Unreachable(NodeId(id))),
     ]
 }
 

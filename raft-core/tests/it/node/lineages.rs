@@ -11,7 +11,7 @@ use raft_suite::internals::Cluster;
 use crate::support::cluster::{ELECTION_TIMEOUT, change};
 use crate::support::founders::{DISCOVERY_TICKS, config, disk, new_cluster, notices, wipe, with_data};
 
-fn force(cluster: &mut Cluster, id: u32) {
+fn force(cluster: &mut Cluster, id: u64) {
     let mut storage = cluster.node(id).storage().clone().crash(0);
     force_new_cluster(&mut storage, NodeId(id), "", 77, std::time::Duration::ZERO).unwrap();
     cluster.restart(id, storage.crash(usize::MAX));
@@ -22,7 +22,7 @@ fn recovery() -> String {
     format!("{}\x02", "\0".repeat(56))
 }
 
-fn refused(cluster: &Cluster, id: u32) -> Vec<u32> {
+fn refused(cluster: &Cluster, id: u64) -> Vec<u64> {
     cluster.node(id).status().refused.iter().map(|(peer, _)| peer.0).collect()
 }
 
@@ -125,7 +125,7 @@ fn m12_a_server_with_data_does_not_follow_a_cluster_that_was_created_without_it(
     // The others have lost their disks, and their new lists lack server 1.
     for id in [2, 3] {
         let members = Configuration::new([2, 3].map(NodeId));
-        cluster.restart(id, MemStorage::new(members, Incarnation((10 * id).into())).into());
+        cluster.restart(id, MemStorage::new(members, Incarnation(10 * id)).into());
     }
     cluster.run(2 * DISCOVERY_TICKS);
     cluster.propose(cluster.leaders()[0], "y");
@@ -201,7 +201,7 @@ fn n10_a_server_with_another_setting_is_refused_and_both_values_are_named() {
 fn n10_no_cluster_is_created_while_a_member_has_another_list_of_members() {
     let mut cluster: Cluster = Cluster::empty();
     for (id, voters) in [(1, 3), (2, 3), (3, 5)] {
-        cluster.add(config(id), disk(voters, id.into()));
+        cluster.add(config(id), disk(voters, id));
     }
     cluster.run(3 * DISCOVERY_TICKS);
     assert_eq!((cluster.leaders(), refused(&cluster, 1)), (vec![], vec![3]));

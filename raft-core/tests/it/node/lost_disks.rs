@@ -19,24 +19,24 @@ const OTHER_DISK: Action =
     Action::Notice(Notice::MessageDropped { from: NodeId(3), reason: PeerFault::OtherIncarnation });
 
 /// Incarnations of the members in the configuration of a node. 0 if none is recorded.
-fn recorded(cluster: &Cluster, id: u32) -> Vec<u64> {
+fn recorded(cluster: &Cluster, id: u64) -> Vec<u64> {
     let configuration = cluster.node(id).status().configuration;
     configuration.members().into_iter().map(|member| configuration.incarnation(member).0).collect()
 }
 
 /// Kinds of the entries in a log: 0 is a no-op, 1 a command, 2 a configuration.
-fn kinds(cluster: &Cluster, id: u32) -> Vec<u8> {
+fn kinds(cluster: &Cluster, id: u64) -> Vec<u8> {
     all_entries(cluster.node(id)).iter().map(|entry| entry.payload.kind()).collect()
 }
 
 /// How often `by` has reported that the disk of `id` was replaced.
-fn count_replaced(cluster: &Cluster, by: u32, id: u32) -> usize {
+fn count_replaced(cluster: &Cluster, by: u64, id: u64) -> usize {
     let text = (by, Action::Notice(Notice::DiskReplaced { id: NodeId(id) }));
     cluster.notices.iter().filter(|notice| **notice == text).count()
 }
 
 /// Elects `id` after the other servers have not received heartbeats for an election timeout.
-fn elect_after_timeout(cluster: &mut Cluster, id: u32) {
+fn elect_after_timeout(cluster: &mut Cluster, id: u64) {
     (1..=3).filter(|other| *other != id).for_each(|other| cluster.tick(other, 15));
     cluster.network.clear();
     cluster.elect(id);
@@ -342,7 +342,7 @@ fn m10_a_leader_that_lost_its_disk_neither_leads_nor_votes() {
     assert_eq!(cluster.applied[leader as usize - 1], ["x"]);
     cluster.isolate(leader);
     cluster.run(60);
-    assert_eq!(cluster.leaders(), Vec::<u32>::new(), "server 1 votes for nobody");
+    assert_eq!(cluster.leaders(), Vec::<u64>::new(), "server 1 votes for nobody");
 }
 
 #[test]
@@ -421,7 +421,7 @@ fn a_server_with_entries_does_not_record_that_it_has_joined() {
 }
 
 /// The disks for which the messages of this step are meant.
-fn receiving_disks(cluster: &mut Cluster, id: u32, event: impl Into<Event>) -> Vec<u64> {
+fn receiving_disks(cluster: &mut Cluster, id: u64, event: impl Into<Event>) -> Vec<u64> {
     cluster.network.clear();
     cluster.step(id, event);
     cluster.network.iter().map(|message| message.to_incarnation.0).collect()

@@ -63,7 +63,7 @@ struct SlowCluster {
 }
 
 impl SlowCluster {
-    fn new(voters: u32, sync_ticks: u32) -> Self {
+    fn new(voters: u64, sync_ticks: u32) -> Self {
         let mut cluster = Cluster::with_seed(voters, u64::from(sync_ticks));
         cluster.sync = false;
         Self { cluster, sync_ticks, now: 0, syncs: vec![None; voters as usize] }

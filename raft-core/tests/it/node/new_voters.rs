@@ -18,7 +18,7 @@ fn with_learner() -> Cluster {
 }
 
 /// Three voters. A change to `voters` waits, because server 4 is unreachable.
-fn waiting_for_server_4(voters: &[u32], catch_up: bool) -> Cluster {
+fn waiting_for_server_4(voters: &[u64], catch_up: bool) -> Cluster {
     let mut cluster = started(3, 4);
     cluster.isolate(4);
     cluster.step(1, change(voters, &[], catch_up));
@@ -271,7 +271,7 @@ fn an_unreachable_new_voter_does_not_depose_the_leader() {
     cluster.tick(1, 14);
     assert_eq!(cluster.leaders(), [1]);
     cluster.tick(1, 1);
-    assert_eq!(cluster.leaders(), Vec::<u32>::new());
+    assert_eq!(cluster.leaders(), Vec::<u64>::new());
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn m10_a_refusal_names_the_server_that_prevents_the_change() {
     cluster.run(6);
     cluster.isolate(3);
     cluster.run(16);
-    let refused = |cluster: &mut Cluster, voters: &[u32]| cluster.step(1, change(voters, &[], true));
+    let refused = |cluster: &mut Cluster, voters: &[u64]| cluster.step(1, change(voters, &[], true));
     let lost = [Action::Notice(Notice::MembershipRefused(Refusal::DiskLost { id: NodeId(2) }))];
     assert_eq!(refused(&mut cluster, &[1, 2, 3, 4]), lost, "it responds, but with another disk");
     let silent = [Action::Notice(Notice::MembershipRefused(Refusal::VoterUnreachable { id: NodeId(3) }))];

@@ -42,25 +42,25 @@ fn script(
 }
 
 /// The first commands: empty nodes, which must not campaign before they have founded their cluster.
-fn empty_nodes(nodes: u32, voters: u32, seed: u64, limits: &str) -> String {
+fn empty_nodes(nodes: u64, voters: u64, seed: u64, limits: &str) -> String {
     let setup = format!("nodes {nodes} voters {voters}\nseed {seed}\nincarnations\nlimits discovery=30 {limits}");
     setup + "\ncampaign 1\nexpect not sent 1->2 t0 PreVote"
 }
 
 /// Like [`empty_nodes`]. The nodes then found their cluster, and elect node 1.
-fn start(nodes: u32, voters: u32, seed: u64, limits: &str) -> String {
+fn start(nodes: u64, voters: u64, seed: u64, limits: &str) -> String {
     empty_nodes(nodes, voters, seed, limits) + "\nrun 1\nelect 1"
 }
 
 const LIMITS: &str = "chunk=8 tail=1";
 
 /// Like [`start`]. Node 3 lags behind, and will receive snapshots in chunks of three bytes.
-fn start_with_lag(nodes: u32) -> impl Strategy<Value = String> {
+fn start_with_lag(nodes: u64) -> impl Strategy<Value = String> {
     (any::<u64>(), 0..3)
         .prop_map(move |(seed, tail)| start(nodes, 3, seed, &format!("chunk=3 tail={tail}")) + "\nisolate 3")
 }
 
-fn event(nodes: u32) -> impl Strategy<Value = String> {
+fn event(nodes: u64) -> impl Strategy<Value = String> {
     let node = move || 1..=nodes;
     let payloads = prop::sample::select(&["$.0", "$.0 $.1", "$.0 $.1 $.2"][..]);
     prop_oneof![
@@ -85,7 +85,7 @@ fn event(nodes: u32) -> impl Strategy<Value = String> {
 }
 
 /// Like [`event`], with membership changes.
-fn event_or_change(nodes: u32) -> impl Strategy<Value = String> {
+fn event_or_change(nodes: u64) -> impl Strategy<Value = String> {
     let list = |ids: Vec<String>| if ids.is_empty() { "none".to_owned() } else { ids.join(",") };
     let ids = move |count| prop::collection::vec((1..=nodes).prop_map(|id| id.to_string()), count).prop_map(list);
     let change = (1..=nodes, ids(0..5), ids(0..3), any::<bool>()).prop_map(|(node, voters, learners, catch_up)| {
@@ -103,7 +103,7 @@ fn three_nodes() -> impl Strategy<Value = RandomScript> {
 
 fn an_established_leader() -> impl Strategy<Value = RandomScript> {
     let start = |nodes| any::<u64>().prop_map(move |seed| start(nodes, nodes, seed, LIMITS));
-    (1_u32..=5).prop_flat_map(move |nodes| script(start(nodes), event(nodes)))
+    (1_u64..=5).prop_flat_map(move |nodes| script(start(nodes), event(nodes)))
 }
 
 /// Entries leave the cache early, so the leader reads them from the storage. Appends are small and limited in number.
@@ -134,12 +134,12 @@ fn membership_changes() -> impl Strategy<Value = RandomScript> {
 fn slow_state_machines() -> impl Strategy<Value = RandomScript> {
     // A node hands out committed entries in up to three parts: those already handed out, those in the storage, and
     // those in the cache.
-    let apply_all = |node: u32| format!("applied {node}\n").repeat(3);
+    let apply_all = |node: u64| format!("applied {node}\n").repeat(3);
     let event = prop_oneof![
         30 => event_or_change(4).prop_filter("snapshots are created below", |event| !event.starts_with("snapshot")),
         2 => (1..=4).prop_map(|node| format!("applied {node}")),
         1 => (1..=4).prop_map(|node| format!("restored {node}")),
-        2 => (1_u32..=4).prop_map(move |node| format!("{}snapshot {node}", apply_all(node))),
+        2 => (1_u64..=4).prop_map(move |node| format!("{}snapshot {node}", apply_all(node))),
         1 => Just("settle".to_owned()),
     ];
     // The state machines catch up before the cluster has to recover.

@@ -11,7 +11,7 @@ use raft_script::Interpreter;
 use crate::support::cluster::{all_entries, change, newest_leader};
 use crate::support::fewer_cases;
 
-const NODES: u32 = 5;
+const NODES: u64 = 5;
 
 /// At most this many disks are lost at the same time: a minority.
 const LOST_MAX: usize = 2;
@@ -22,9 +22,9 @@ enum Op {
     Script(String),
     AtLeader(Event),
     ProposeToLeader,
-    Wipe { node: u32 },
-    WipeToJoin { node: u32 },
-    Repair { node: u32, catch_up: bool },
+    Wipe { node: u64 },
+    WipeToJoin { node: u64 },
+    Repair { node: u64, catch_up: bool },
 }
 
 fn command() -> impl Strategy<Value = String> {
@@ -53,14 +53,14 @@ fn op_with_repairs() -> impl Strategy<Value = Op> {
 
 /// Any membership changes, leadership transfers and cut links.
 fn op_with_changes() -> impl Strategy<Value = Op> {
-    let ids = |set: u32| (1..=NODES).filter(|id| set & (1 << (id - 1)) != 0).collect::<Vec<_>>();
+    let ids = |set: u64| (1..=NODES).filter(|id| set & (1 << (id - 1)) != 0).collect::<Vec<_>>();
     let change = move |(voters, learners, catch_up)| Op::AtLeader(change(&ids(voters), &ids(learners), catch_up));
     let tick_all: String = (1..=NODES).map(|id| format!("persist {id}\ntick {id}\npersist {id}\n")).collect();
     prop_oneof![
         34 => command().prop_map(Op::Script),
         2 => Just(Op::ProposeToLeader),
         3 => (1..=NODES).prop_map(|node| Op::WipeToJoin { node }),
-        5 => (1_u32..32, 0_u32..32, any::<bool>()).prop_map(change),
+        5 => (1_u64..32, 0_u64..32, any::<bool>()).prop_map(change),
         1 => (1..=NODES).prop_map(|to| Op::AtLeader(Event::TransferLeadership(NodeId(to)))),
         2 => (1..=NODES).prop_map(|node| Op::Script(format!("heal\nisolate {node}"))),
         2 => Just(Op::Script("heal".into())),
@@ -71,12 +71,12 @@ fn op_with_changes() -> impl Strategy<Value = Op> {
 struct RandomRun {
     script: Interpreter,
     /// The servers whose disks [`wipe`](Self::wipe) has replaced, and that do not count yet.
-    lost: Vec<u32>,
+    lost: Vec<u64>,
     wipes: u64,
 }
 
 impl RandomRun {
-    fn new(voters: u32, seed: u64, ops: Vec<Op>) -> Self {
+    fn new(voters: u64, seed: u64, ops: Vec<Op>) -> Self {
         let mut script = Interpreter::new(false);
         script.execute_all(&format!("nodes {NODES} voters {voters}\nseed {seed}\nincarnations"));
         script.execute_all("elect 1\nrun 6\nsync off");
@@ -100,12 +100,12 @@ impl RandomRun {
         }
     }
 
-    fn incarnation(&self, id: u32) -> Incarnation {
+    fn incarnation(&self, id: u64) -> Incarnation {
         self.script.cluster.node(id).status().incarnation
     }
 
     /// Whether all servers that have not lost their disks have recorded the current disk of this one.
-    fn is_recorded_everywhere(&self, id: u32) -> bool {
+    fn is_recorded_everywhere(&self, id: u64) -> bool {
         (1..=NODES).filter(|other| !self.lost.contains(other) || *other == id).all(|other| {
             let configuration = self.script.cluster.node(other).status().configuration;
             configuration.is_voter(NodeId(id)) && configuration.incarnation(NodeId(id)) == self.incarnation(id)
@@ -113,7 +113,7 @@ impl RandomRun {
     }
 
     /// Replaces the disk of a server, unless the protocol cannot tolerate that now.
-    fn wipe(&mut self, id: u32) {
+    fn wipe(&mut self, id: u64) {
         self.forget_repaired();
         let may_lose = self.lost.len() < LOST_MAX && self.is_recorded_everywhere(id) && self.is_dispensable(id);
         if !self.lost.contains(&id) && !may_lose {
@@ -133,7 +133,7 @@ impl RandomRun {
     }
 
     fn forget_repaired(&mut self) {
-        let known: Vec<u32> = self.lost.iter().copied().filter(|id| self.is_recorded_everywhere(*id)).collect();
+        let known: Vec<u64> = self.lost.iter().copied().filter(|id| self.is_recorded_everywhere(*id)).collect();
         self.lost.retain(|id| !known.contains(id));
     }
 
@@ -155,7 +155,7 @@ impl RandomRun {
     }
 
     /// Whether the servers that still have their recorded disks are a quorum, without this server.
-    fn has_quorum(&self, configuration: &Configuration, without: Option<u32>) -> bool {
+    fn has_quorum(&self, configuration: &Configuration, without: Option<u64>) -> bool {
         configuration.is_quorum(|id| {
             let recorded = configuration.incarnation(id);
             without != Some(id.0) && recorded.matches(self.incarnation(id.0))
@@ -163,12 +163,12 @@ impl RandomRun {
     }
 
     /// Whether no quorum needs this server. While a server is added again, two lost disks are half of the old voters.
-    fn is_dispensable(&self, id: u32) -> bool {
+    fn is_dispensable(&self, id: u64) -> bool {
         self.configurations().iter().all(|configuration| self.has_quorum(configuration, Some(id)))
     }
 
     /// Replaces the disk of a server, unless a quorum needs it. The server waits to be added, like `server --join`.
-    fn wipe_to_join(&mut self, id: u32) {
+    fn wipe_to_join(&mut self, id: u64) {
         if self.is_dispensable(id) {
             self.wipes += 1;
             self.script.cluster.wipe_to_join(id, 100 + self.wipes);
@@ -176,12 +176,12 @@ impl RandomRun {
     }
 
     /// All servers, except those whose recorded disks were replaced.
-    fn intact(&self, configuration: &Configuration) -> Vec<u32> {
+    fn intact(&self, configuration: &Configuration) -> Vec<u64> {
         (1..=NODES).filter(|id| configuration.incarnation(NodeId(*id)).matches(self.incarnation(*id))).collect()
     }
 
     /// Requests the change of an operator: remove the servers with replaced disks, or add them again.
-    fn repair(&mut self, node: u32, catch_up: bool) {
+    fn repair(&mut self, node: u64, catch_up: bool) {
         let voters = self.intact(&self.script.cluster.node(node).status().configuration);
         self.script.cluster.step(node, change(&voters, &[], catch_up));
     }
@@ -250,7 +250,7 @@ fn random_runs_lose_and_repair_disks() {
     assert_eq!((run.wipes, run.lost.clone()), (2, vec![1, 2]));
     run.heal();
     run.forget_repaired();
-    assert_eq!(run.lost, Vec::<u32>::new());
+    assert_eq!(run.lost, Vec::<u64>::new());
     run.wipe(3);
     assert_eq!(run.wipes, 3, "after the repair, another disk may be lost");
 }

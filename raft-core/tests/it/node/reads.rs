@@ -48,7 +48,7 @@ fn failed(read: u64, reason: Refusal) -> Action {
 }
 
 /// All answered reads, with the node that answered each.
-fn finished_reads(cluster: &Cluster) -> Vec<(u32, Action)> {
+fn finished_reads(cluster: &Cluster) -> Vec<(u64, Action)> {
     let is_answer = |action: &Action| matches!(action, Action::ReadReady { .. } | Action::ReadFailed { .. });
     cluster.notices.iter().filter(|(_, action)| is_answer(action)).cloned().collect()
 }
@@ -71,7 +71,7 @@ fn with_learners() -> Cluster {
 }
 
 /// The responses to requests among these actions, each as its receiver, boot id and sequence number.
-fn responses(actions: &[Action]) -> Vec<(u32, u64, u64)> {
+fn responses(actions: &[Action]) -> Vec<(u64, u64, u64)> {
     let response = |action: &Action| match action {
         Action::Send(Message { to, body: Body::ReadIndexResponse(ReadIndexResponse { token, .. }), .. }) => {
             Some((to.0, token.boot_id, token.sequence))
@@ -103,7 +103,7 @@ fn busy() -> Cluster {
     cluster
 }
 
-fn round_to(follower: u32, round: u64) -> Action {
+fn round_to(follower: u64, round: u64) -> Action {
     send(1, follower, 1, heartbeat_of_round(1, round))
 }
 
@@ -233,7 +233,7 @@ fn p4_skipped_ticks_count_towards_heartbeats_but_not_towards_elections() {
 }
 
 /// Advances the time of a node that receives heartbeats, and returns its actions on the last tick.
-fn tick_with_heartbeats(cluster: &mut Cluster, id: u32, times: u32) -> Vec<Action> {
+fn tick_with_heartbeats(cluster: &mut Cluster, id: u64, times: u32) -> Vec<Action> {
     let mut actions = Vec::new();
     for _ in 0..times {
         cluster.step(id, message(1, id, 1, heartbeat(0)));
@@ -412,7 +412,7 @@ fn a_request_extends_no_lease() {
 fn m10_the_request_of_another_disk_gets_no_response() {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        cluster.add(Config::new(NodeId(id)), storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
+        cluster.add(Config::new(NodeId(id)), storage_on(Incarnation(id * 10), 3, &[], 0));
     }
     cluster.run(ELECTION_TIMEOUT - 1);
     cluster.elect(1);
@@ -427,7 +427,7 @@ fn m10_the_request_of_another_disk_gets_no_response() {
 // Several rounds and requests in flight.
 
 /// Begins a round or a request for this read, beside those in flight. Returns the actions of that step.
-fn pipeline(cluster: &mut Cluster, id: u32, number: u64) -> Vec<Action> {
+fn pipeline(cluster: &mut Cluster, id: u64, number: u64) -> Vec<Action> {
     assert_eq!(cluster.step(id, read(number)), []);
     cluster.step(id, Event::PipelineReads)
 }
@@ -636,11 +636,11 @@ fn a_minority_serves_no_reads() {
 const DRIFT_TICKS: u32 = 2;
 const LEASE_TICKS: u32 = ELECTION_TIMEOUT - DRIFT_TICKS;
 
-fn with_lease(voters: u32) -> Cluster {
+fn with_lease(voters: u64) -> Cluster {
     Cluster::with_config(voters, |config| config.lease = Some(LeaderLease::new(DRIFT_TICKS)))
 }
 
-fn lease(cluster: &Cluster, id: u32) -> Option<u32> {
+fn lease(cluster: &Cluster, id: u64) -> Option<u32> {
     cluster.node(id).status().lease.map(|ticks| ticks.try_into().unwrap())
 }
 
@@ -738,9 +738,9 @@ fn r4_m10_a_replaced_disk_does_not_count_for_a_lease() {
     for id in 1..=3 {
         let lease = Some(LeaderLease::new(1));
         let mut config = Config::new(NodeId(id));
-        config.seed = id.into();
+        config.seed = id;
         config.lease = lease;
-        cluster.add(config, storage_on(Incarnation(u64::from(id) * 10), 3, &[], 0));
+        cluster.add(config, storage_on(Incarnation(id * 10), 3, &[], 0));
     }
     cluster.run(ELECTION_TIMEOUT);
     cluster.elect(1);
@@ -899,7 +899,7 @@ fn a_learner_does_not_count_for_a_lease() {
 
 // Promises of voters: after a heartbeat, they vote for nobody else for an election timeout.
 
-fn request_vote(cluster: &mut Cluster, id: u32, term: u64, leadership_transfer: bool) -> Vec<Body> {
+fn request_vote(cluster: &mut Cluster, id: u64, term: u64, leadership_transfer: bool) -> Vec<Body> {
     let last_log_index = LogIndex(9);
     let last_log_term = Term(1);
     let request = RequestVote { last_log_index, last_log_term, leadership_transfer };
@@ -909,7 +909,7 @@ fn request_vote(cluster: &mut Cluster, id: u32, term: u64, leadership_transfer: 
     cluster.network.split_off(before).into_iter().filter(|sent| sent.to == NodeId(3)).map(|sent| sent.body).collect()
 }
 
-fn pre_vote(cluster: &mut Cluster, id: u32, next_term: u64) -> bool {
+fn pre_vote(cluster: &mut Cluster, id: u64, next_term: u64) -> bool {
     let next_term = Term(next_term);
     let request = PreVote { next_term, last_log_index: LogIndex(9), last_log_term: Term(1) };
     sent_to(&cluster.step(id, message(3, id, 1, Body::PreVote(request))), 3) == [pre_vote_response(next_term.0, true)]
@@ -1008,21 +1008,21 @@ fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
         config.election_timeout_ticks = 6;
         config.heartbeat_ticks = 1;
         config.lease = Some(LeaderLease::new(2)).filter(|_| !seed.is_multiple_of(4));
-        config.seed = seed.wrapping_mul(31).wrapping_add(u64::from(config.id.0));
+        config.seed = seed.wrapping_mul(31).wrapping_add(config.id.0);
     });
     let mut random = seed;
     let mut ticks = [0_u64; 3];
     for number in 0..steps {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let choice = random >> 33;
-        let node = 1 + (choice / 64 % 3) as u32;
+        let node = 1 + choice / 64 % 3;
         let at = (choice / 256) as usize;
         let in_flight = cluster.network.len();
         match choice % 64 {
             0..12 => {
                 let slowest = (0..3).min_by_key(|id| (ticks[*id], (*id + at) % 3)).unwrap();
                 ticks[slowest] += 1;
-                cluster.tick(slowest as u32 + 1, 1);
+                cluster.tick(slowest as u64 + 1, 1);
             }
             // Mostly in order, like real connections. Otherwise, elections rarely succeed.
             12..34 if in_flight > 0 => cluster.deliver(0),
@@ -1034,7 +1034,7 @@ fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
             56 => drop(cluster.step(node, Event::Campaign)),
             61.. => drop(cluster.step(node, Event::PipelineReads)),
             57 if at.is_multiple_of(4) => {
-                drop(cluster.step(node, Event::TransferLeadership(NodeId(1 + at as u32 % 3))))
+                drop(cluster.step(node, Event::TransferLeadership(NodeId(1 + at as u64 % 3))))
             }
             58 if at.is_multiple_of(2) => cluster.crash(node, at % 3),
             59 if at.is_multiple_of(2) => cluster.isolate(node),

@@ -145,7 +145,7 @@ fn responses_of_non_members_are_not_stored() {
 fn e8_a_chain_of_servers_elects_a_bounded_number_of_leaders() {
     for (nodes, seed) in (3..=5).flat_map(|nodes| (0..2).map(move |seed| (nodes, seed))) {
         let mut cluster = Cluster::with_seed(nodes, seed);
-        let far = |(a, b): &(u32, u32)| a.abs_diff(*b) > 1;
+        let far = |(a, b): &(u64, u64)| a.abs_diff(*b) > 1;
         cluster.cut = (1..=nodes).flat_map(|a| (1..=nodes).map(move |b| (a, b))).filter(far).collect();
         cluster.run(300);
         let before = cluster.observer.terms_led();
@@ -176,7 +176,7 @@ fn a_confirmed_read_that_waits_for_its_entries_fails_when_the_node_halts() {
     assert!(actions.contains(&Action::ReadFailed { read: ReadId(1), reason: Refusal::Halted }), "{actions:?}");
 }
 
-fn voters(cluster: &Cluster, id: u32) -> Vec<u32> {
+fn voters(cluster: &Cluster, id: u64) -> Vec<u64> {
     cluster.node(id).status().configuration.voters().iter().map(|id| id.0).collect()
 }
 

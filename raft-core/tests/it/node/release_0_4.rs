@@ -34,7 +34,7 @@ fn stored(incarnation: u64, term: u64, lineage: LineageId, entries: &[Entry]) ->
 /// Servers 1 and 2 have created a cluster, and have never recorded the disk of server 3.
 fn upgraded(third: MemStorage) -> Cluster {
     let mut cluster = Cluster::empty();
-    (1..=2).for_each(|id| cluster.add(config(id), stored(id.into(), 1, LINEAGE, &first_entries([1, 2]))));
+    (1..=2).for_each(|id| cluster.add(config(id), stored(id, 1, LINEAGE, &first_entries([1, 2]))));
     cluster.add(config(3), third);
     cluster
 }
@@ -104,7 +104,7 @@ fn an_unfinished_first_start_of_release_0_4_0_waits_and_reports_why() {
     let entries = first_entries([1, 2]);
     for length in 0..=2 {
         let mut cluster: Cluster = Cluster::empty();
-        (1..=3).for_each(|id| cluster.add(config(id), stored(id.into(), 1, LineageId::UNKNOWN, &entries[..length])));
+        (1..=3).for_each(|id| cluster.add(config(id), stored(id, 1, LineageId::UNKNOWN, &entries[..length])));
         cluster.run(2 * DISCOVERY_TICKS);
         assert_eq!((cluster.leaders(), cluster.log(1).len()), (vec![], length));
         let blocked = notices(&cluster, 1, |notice| matches!(notice, Notice::FoundingBlocked(_)));

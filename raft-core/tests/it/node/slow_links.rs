@@ -10,7 +10,7 @@ use crate::support::messages::{heartbeat_response, message, sent_to};
 use crate::support::servers::Servers;
 
 /// Ticks a server that receives parts of a message from `peer`. Returns its actions.
-fn receive_slowly(cluster: &mut Cluster, id: u32, peer: u32, ticks: u32) -> Vec<Action> {
+fn receive_slowly(cluster: &mut Cluster, id: u64, peer: u64, ticks: u32) -> Vec<Action> {
     let events = (0..ticks).flat_map(|_| [Event::Receiving(NodeId(peer)), Event::Tick]);
     events.flat_map(|event| cluster.step(id, event)).collect()
 }

@@ -26,7 +26,7 @@ fn received(index: u64, offset: u64, next_offset: u64) -> Body {
 }
 
 /// Short descriptions of the chunks and appends that are sent to a follower.
-fn sent(actions: &[Action], to: u32) -> Vec<String> {
+fn sent(actions: &[Action], to: u64) -> Vec<String> {
     let describe = |action: &Action| match action {
         Action::Send(Message { to: receiver, body, .. }) if receiver.0 == to => Some(match body {
             Body::InstallSnapshot(chunk) => {

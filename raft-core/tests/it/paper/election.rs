@@ -49,7 +49,7 @@ fn s5_1_terms_are_consecutive_and_each_begins_with_an_election() {
         }
         win(&mut cluster, 1 + term % 3);
         cluster.settle();
-        assert_eq!(cluster.term(1 + term % 3), u64::from(term));
+        assert_eq!(cluster.term(1 + term % 3), term);
     }
 }
 

@@ -92,8 +92,8 @@ fn founded() -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         let mut config = Config::new(NodeId(id));
-        config.seed = id.into();
-        cluster.add(config, storage_on(Incarnation(id.into()), 3, &[], 0));
+        config.seed = id;
+        cluster.add(config, storage_on(Incarnation(id), 3, &[], 0));
     }
     cluster.run(1);
     cluster

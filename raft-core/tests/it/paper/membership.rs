@@ -5,7 +5,7 @@ use raft_core::storage::Incarnation;
 use super::*;
 
 /// Voters and outgoing voters of a server's configuration.
-fn halves(cluster: &Cluster, id: u32) -> (Vec<u32>, Vec<u32>) {
+fn halves(cluster: &Cluster, id: u64) -> (Vec<u64>, Vec<u64>) {
     let configuration = cluster.node(id).status().configuration;
     let ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
     (ids(configuration.voters()), ids(configuration.voters_outgoing()))
@@ -20,7 +20,7 @@ fn joint_at_the_leader() -> Cluster {
 }
 
 /// Delivers the messages to this server and loses all others.
-fn deliver_only_to(cluster: &mut Cluster, id: u32) {
+fn deliver_only_to(cluster: &mut Cluster, id: u64) {
     cluster.network.retain(|message| message.to == NodeId(id));
     while !cluster.network.is_empty() {
         cluster.deliver(0);

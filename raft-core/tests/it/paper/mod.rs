@@ -63,7 +63,7 @@ fn leader(log: &[u64]) -> Cluster {
 }
 
 /// Server `id` wins an election. Its first messages as a leader are not delivered yet.
-fn win(cluster: &mut Cluster, id: u32) {
+fn win(cluster: &mut Cluster, id: u64) {
     let is_election =
         |body: &Body| is_pre_vote(body) || matches!(body, Body::RequestVote(_) | Body::RequestVoteResponse(..));
     // A refused pre-vote contains the term from which the next attempt starts.
@@ -80,7 +80,7 @@ fn win(cluster: &mut Cluster, id: u32) {
 }
 
 /// Server `id` has an election timeout and forgets its leader. Its messages are lost.
-fn time_out(cluster: &mut Cluster, id: u32) {
+fn time_out(cluster: &mut Cluster, id: u64) {
     cluster.step(id, Event::Campaign);
     cluster.network.clear();
 }
@@ -98,8 +98,8 @@ fn appends_in(bodies: Vec<Body>) -> Vec<AppendEntries> {
     bodies.into_iter().filter_map(append).collect()
 }
 
-fn reads_ready(cluster: &Cluster) -> Vec<(u32, u64)> {
-    let ready = |(id, notice): &(u32, Action)| match notice {
+fn reads_ready(cluster: &Cluster) -> Vec<(u64, u64)> {
+    let ready = |(id, notice): &(u64, Action)| match notice {
         Action::ReadReady { read, .. } => Some((*id, read.0)),
         _ => None,
     };

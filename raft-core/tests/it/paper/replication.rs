@@ -152,7 +152,7 @@ fn s5_4_1_a_candidate_needs_a_log_that_is_at_least_as_up_to_date() {
 #[test]
 fn s5_4_1_no_server_without_a_committed_entry_is_elected() {
     for holders in (0_u32..32).filter(|set| set.count_ones() == 3) {
-        let holds = |id: u32| holders & (1 << (id - 1)) != 0;
+        let holds = |id: u64| holders & (1 << (id - 1)) != 0;
         let logs: Vec<&[u64]> = (1..=5).map(|id| if holds(id) { &[1, 2][..] } else { &[1][..] }).collect();
         for id in 1..=5 {
             let mut cluster = with_logs(&logs, 2);

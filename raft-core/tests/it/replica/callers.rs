@@ -14,7 +14,7 @@ use crate::support::servers::{Servers, TICK, transfer};
 const WRITE: Operation<'static> = Operation::Write { command: &[1], term: None };
 const CANCELLED: Outcome = Outcome::Refused(Refusal::Cancelled);
 
-fn begin(servers: &mut Servers, on: u32, deadline: fn(Duration) -> Deadline, operation: Operation<'_>) -> RequestId {
+fn begin(servers: &mut Servers, on: u64, deadline: fn(Duration) -> Deadline, operation: Operation<'_>) -> RequestId {
     let request = servers.next_request();
     let deadline = deadline(servers[on].now.uptime);
     servers[on].accept(Input::Request(request, deadline, operation));

@@ -33,16 +33,16 @@ impl Application for Calendar {
 type Calendars = Servers<Typed<Calendar>>;
 
 /// Server 1 leads.
-fn calendars(wall_clock: fn(u32, Duration) -> Duration) -> Calendars {
+fn calendars(wall_clock: fn(u64, Duration) -> Duration) -> Calendars {
     Servers { wall_clock, ..Servers::stopped(|_| Typed::new(Calendar::default())) }.started()
 }
 
-fn third_is_ahead(id: u32, now: Duration) -> Duration {
+fn third_is_ahead(id: u64, now: Duration) -> Duration {
     if id == 3 { DATE + now + TWO_HOURS } else { DATE + now }
 }
 
 /// Writes on server `id`, and returns the entry's date and the latest date so far, without the time since the start.
-fn dates(servers: &mut Calendars, id: u32) -> [Duration; 2] {
+fn dates(servers: &mut Calendars, id: u64) -> [Duration; 2] {
     let request = servers.submit(id, &encode(&()).unwrap());
     servers.settle();
     assert!(matches!(servers.outcomes[&request], Outcome::Applied { .. }));

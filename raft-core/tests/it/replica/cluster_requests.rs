@@ -11,15 +11,15 @@ use raft_core::{Config, Configuration, MemStorage, Message, NodeId, Replica, Sto
 use crate::support::servers::{Servers, add, address, empty_storage, transfer};
 use crate::support::sum::Sum;
 
-fn add_learner(id: u32) -> ClusterRequest {
+fn add_learner(id: u64) -> ClusterRequest {
     ClusterRequest::AddLearner { id: NodeId(id), address: address(id) }
 }
 
-fn remove(id: u32) -> ClusterRequest {
+fn remove(id: u64) -> ClusterRequest {
     ClusterRequest::Remove { id: NodeId(id) }
 }
 
-fn set_voters(voters: &[u32]) -> ClusterRequest {
+fn set_voters(voters: &[u64]) -> ClusterRequest {
     let addresses = voters.iter().map(|id| (NodeId(*id), address(*id))).collect();
     let voters = voters.iter().copied().map(NodeId).collect();
     ClusterRequest::SetMembers(MembershipChange { voters, learners: Vec::new(), catch_up: true, addresses })

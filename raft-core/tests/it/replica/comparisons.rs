@@ -17,11 +17,11 @@ fn digest_entries(server: &Server) -> usize {
     all_entries(server.node()).iter().filter(|entry| matches!(entry.payload, Payload::StateDigest(_))).count()
 }
 
-fn change_apply(servers: &Servers, id: u32) {
+fn change_apply(servers: &Servers, id: u64) {
     servers[id].machine().unwrap().miscounts.set(true);
 }
 
-fn restart_changed(servers: &mut Servers, id: u32) {
+fn restart_changed(servers: &mut Servers, id: u64) {
     servers.restart(id);
     change_apply(servers, id);
 }

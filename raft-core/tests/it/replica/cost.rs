@@ -10,7 +10,7 @@ use crate::support::servers::{Servers, TICK};
 use crate::support::sum::COSTLY;
 
 /// Submits a command 100 times, and cancels it each time after it was sent.
-fn hang_up(servers: &mut Servers, id: u32, command: &[u8]) {
+fn hang_up(servers: &mut Servers, id: u64, command: &[u8]) {
     for _ in 0..100 {
         servers.submit(id, command);
         servers.settle();

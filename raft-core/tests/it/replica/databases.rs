@@ -51,7 +51,7 @@ impl Databases {
         self.servers.run(4);
     }
 
-    fn insert_until_halt_of(&mut self, id: u32) {
+    fn insert_until_halt_of(&mut self, id: u64) {
         while !self.servers[id].is_halted() {
             assert!(self.rows < 3000, "server {id} does not halt");
             self.insert(20);
@@ -68,11 +68,11 @@ impl Databases {
         }
     }
 
-    fn start(&mut self, id: u32, storage: MemStorage) -> Result<(), StartError> {
+    fn start(&mut self, id: u64, storage: MemStorage) -> Result<(), StartError> {
         self.servers.try_start(id, Some(storage), (self.servers.machine)(id), |_| ())
     }
 
-    fn power_failure(&mut self, id: u32, transactions: usize) {
+    fn power_failure(&mut self, id: u64, transactions: usize) {
         self.disks[id as usize].power_failure(transactions);
         self.servers.restart(id);
     }
@@ -81,7 +81,7 @@ impl Databases {
         self.disks.iter().map(|disk| disk.lock().snapshots).sum()
     }
 
-    fn first_index(&mut self, id: u32) -> u64 {
+    fn first_index(&mut self, id: u64) -> u64 {
         self.servers[id].status().first_index.0
     }
 
@@ -335,7 +335,7 @@ fn s10_an_abandoned_transfer_does_not_stop_the_compaction_of_a_database() {
     assert!(databases.first_index(3) > 25, "{}", databases.first_index(3));
 }
 
-fn lead(databases: &mut Databases, id: u32) {
+fn lead(databases: &mut Databases, id: u64) {
     if databases.servers.leader() != id {
         let transfer = ClusterRequest::TransferLeadership { target: Some(NodeId(id)) };
         assert_eq!(databases.servers.call(id, transfer), Outcome::Done);

@@ -9,7 +9,7 @@ use crate::support::servers::Servers;
 
 const LOST: Outcome = Outcome::Refused(Refusal::LeadershipLost);
 
-fn submit(servers: &mut Servers, on: u32, amount: u8, term: Term) -> RequestId {
+fn submit(servers: &mut Servers, on: u64, amount: u8, term: Term) -> RequestId {
     let request = servers.next_request();
     servers[on].begin(request, Operation::Write { command: &[amount], term: Some(term) });
     servers.settle();

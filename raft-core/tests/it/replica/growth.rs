@@ -20,7 +20,7 @@ fn cluster(change: impl Fn(NodeId, &mut Limits) + 'static) -> Servers {
     servers
 }
 
-fn refusal(servers: &mut Servers, id: u32, command: &[u8]) -> Option<Refusal> {
+fn refusal(servers: &mut Servers, id: u64, command: &[u8]) -> Option<Refusal> {
     let request = servers.submit(id, command);
     servers.settle();
     match &servers.outcomes[&request] {
@@ -39,12 +39,12 @@ fn await_digest_entry(servers: &mut Servers) {
     timeouts(servers, &[1, 2, 3], 4);
 }
 
-fn fill_disks(servers: &mut Servers, ids: &[u32]) {
+fn fill_disks(servers: &mut Servers, ids: &[u64]) {
     ids.iter().for_each(|id| servers[*id].storage_mut().growth_bytes = 100);
     servers.run(3);
 }
 
-fn timeouts(servers: &mut Servers, ids: &[u32], count: u32) {
+fn timeouts(servers: &mut Servers, ids: &[u64], count: u32) {
     servers.run_only(ids, count * raft_core::Config::new(NodeId(1)).election_timeout_ticks);
 }
 

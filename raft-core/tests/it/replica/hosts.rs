@@ -25,7 +25,7 @@ fn elects_beside(servers: &mut Servers, host: &mut Groups<()>) -> bool {
     servers[1].node().leader().is_some()
 }
 
-fn two_empty_servers(ids: [u32; 2]) -> Servers {
+fn two_empty_servers(ids: [u64; 2]) -> Servers {
     let mut servers = Servers::stopped(|_| Sum::default());
     ids.into_iter().for_each(|id| servers.start(id, None, |_| ()));
     servers
@@ -93,7 +93,7 @@ fn only_a_removed_replica_may_be_deleted() {
 }
 
 /// Runs groups whose servers with this id share a host.
-fn run_host(scheduler: &mut Scheduler, id: u32, groups: &mut [Servers], ticks: u32) {
+fn run_host(scheduler: &mut Scheduler, id: u64, groups: &mut [Servers], ticks: u32) {
     for _ in 0..ticks {
         scheduler.tick(groups.len());
         for (servers, group) in groups.iter_mut().zip(0..) {

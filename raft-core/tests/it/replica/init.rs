@@ -14,8 +14,8 @@ use crate::support::sum::Sum;
 /// Long enough for a founding, and for the report of an obstacle.
 const LONG_WAIT: u32 = 200;
 
-fn new_disk(number: u32) -> MemStorage {
-    MemStorage::new(Configuration::new([]), Incarnation(number.into()))
+fn new_disk(number: u64) -> MemStorage {
+    MemStorage::new(Configuration::new([]), Incarnation(number))
 }
 
 /// Servers 1 to 3, which list each other. Each has the disk with the number of its id.
@@ -27,7 +27,7 @@ fn waiting() -> Servers {
 }
 
 /// Servers that only have their own addresses.
-fn waiting_without_lists(count: u32) -> Servers {
+fn waiting_without_lists(count: u64) -> Servers {
     let mut servers = Servers::stopped(|_| Sum::default());
     servers.configure = Box::new(|config, _| {
         let own = config.id;
@@ -37,13 +37,13 @@ fn waiting_without_lists(count: u32) -> Servers {
     servers
 }
 
-fn list(ids: &[u32]) -> Configuration {
+fn list(ids: &[u64]) -> Configuration {
     let members = Configuration::new(ids.iter().copied().map(NodeId));
     ids.iter().fold(members, |members, id| members.with_address(NodeId(*id), address(*id)))
 }
 
 /// Calls `init` at each tick while a server is silent, but only for a few election timeouts.
-fn init_with(servers: &mut Servers, on: u32, members: Option<&Configuration>) -> Result<(), InitRefusal> {
+fn init_with(servers: &mut Servers, on: u64, members: Option<&Configuration>) -> Result<(), InitRefusal> {
     for _ in 0..4 * ELECTION_TIMEOUT {
         match servers[on].init(members) {
             Err(InitRefusal::Silent(_)) => servers.run(1),
@@ -53,12 +53,12 @@ fn init_with(servers: &mut Servers, on: u32, members: Option<&Configuration>) ->
     servers[on].init(members)
 }
 
-fn init(servers: &mut Servers, on: u32) -> Result<(), InitRefusal> {
+fn init(servers: &mut Servers, on: u64) -> Result<(), InitRefusal> {
     init_with(servers, on, None)
 }
 
 /// The servers that have written the first entry of a cluster.
-fn founders(servers: &Servers) -> Vec<u32> {
+fn founders(servers: &Servers) -> Vec<u64> {
     servers.running.keys().copied().filter(|id| servers[*id].status().last_index > LogIndex(0)).collect()
 }
 

@@ -35,11 +35,11 @@ impl<const VERSION: u32> Application for Queue<VERSION> {
 type Queues<const VERSION: u32> = Servers<Typed<Queue<VERSION>>>;
 
 fn stopped<const VERSION: u32>() -> Queues<VERSION> {
-    Servers::stopped(|id| Typed::new(Queue((id..id + 3).map(|job| job % 3).collect())))
+    Servers::stopped(|id| Typed::new(Queue((id..id + 3).map(|job| job as u32 % 3).collect())))
 }
 
 /// Restarts all servers with another release. The `older` ones have release 0.4.0 of the library.
-fn install<const FROM: u32, const TO: u32>(mut from: Queues<FROM>, older: &[u32]) -> Queues<TO> {
+fn install<const FROM: u32, const TO: u32>(mut from: Queues<FROM>, older: &[u64]) -> Queues<TO> {
     let mut to = Servers { counter: from.counter, older: older.into(), ..stopped() };
     (1..=3).for_each(|id| to.start(id, Some(from.stop(id)), |_| ()));
     to.converge();
@@ -115,7 +115,7 @@ fn a2_an_activation_compares_the_order_only_if_no_member_runs_release_0_4() {
 #[test]
 fn a2_a_cluster_that_release_0_4_has_founded_keeps_the_old_rules_at_its_first_write() {
     let ids = [1, 2, 3].map(NodeId);
-    let record = |members: Configuration, id: NodeId| members.with_incarnation(id, Incarnation(id.0.into()));
+    let record = |members: Configuration, id: NodeId| members.with_incarnation(id, Incarnation(id.0));
     let members = ids.into_iter().fold(Configuration::new(ids), record);
     let payloads = [Payload::Noop, Payload::Configuration(members.to_bytes().into())];
     let entries: Vec<Entry> =
@@ -124,7 +124,7 @@ fn a2_a_cluster_that_release_0_4_has_founded_keeps_the_old_rules_at_its_first_wr
 
     let mut servers = stopped::<1>();
     for id in 1..=3 {
-        servers.start(id, Some(empty_storage(id.into()).with_log(hard_state, entries.clone()).unwrap()), |_| ());
+        servers.start(id, Some(empty_storage(id).with_log(hard_state, entries.clone()).unwrap()), |_| ());
     }
     servers.converge();
     assert!(!finds_difference(&mut servers));

@@ -56,7 +56,7 @@ fn p4_a_slow_command_costs_no_leadership() {
 }
 
 /// The state machine of server 1 never finishes its task. Returns the next leader.
-fn hang_leader(servers: &mut Servers) -> u32 {
+fn hang_leader(servers: &mut Servers) -> u64 {
     servers.submit(1, &[1]);
     let mut tasks = begin_tasks(servers);
     tasks[0].take().unwrap();

@@ -12,6 +12,7 @@ mod forwarding;
 mod growth;
 mod hosts;
 mod init;
+mod large_ids;
 mod list_order;
 mod machine_tasks;
 mod only_voter;

@@ -99,7 +99,7 @@ fn the_only_voter_respects_the_lease_of_a_leader_that_is_leaving() {
     assert_eq!(servers[1].node().role(), RoleName::Leader);
 }
 
-fn role_after_restart(servers: &mut Servers, id: u32) -> RoleName {
+fn role_after_restart(servers: &mut Servers, id: u64) -> RoleName {
     servers.restart(id);
     servers.settle();
     servers[id].node().role()

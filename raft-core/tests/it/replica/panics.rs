@@ -51,12 +51,12 @@ impl StateMachine for Text {
     }
 }
 
-fn release(with_bug: &'static [u32]) -> Box<dyn Fn(u32) -> Text> {
+fn release(with_bug: &'static [u64]) -> Box<dyn Fn(u64) -> Text> {
     Box::new(|id| Text { text: String::new(), has_bug: with_bug.contains(&id) })
 }
 
 /// Server 1 has proposed these commands in one entry.
-fn after(commands: &str, with_bug: &'static [u32]) -> Servers<Text> {
+fn after(commands: &str, with_bug: &'static [u64]) -> Servers<Text> {
     let mut servers = Servers::stopped(release(with_bug));
     servers.configure = Box::new(|config, _| config.tail_entries = 0);
     let mut servers = servers.started();

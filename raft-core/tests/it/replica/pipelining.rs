@@ -15,7 +15,7 @@ const IN_FLIGHT_MAX: usize = 256;
 #[derive(Clone, Copy)]
 struct Kind {
     call: fn(&mut Servers) -> RequestId,
-    server: u32,
+    server: u64,
     is_its_message: fn(&Message) -> bool,
     /// The number of messages that begin without a clock.
     untimed: usize,

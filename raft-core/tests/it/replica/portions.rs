@@ -17,12 +17,12 @@ fn cluster() -> Servers {
 }
 
 impl Servers {
-    fn submit_large(&mut self, on: u32, count: usize) -> Vec<RequestId> {
+    fn submit_large(&mut self, on: u64, count: usize) -> Vec<RequestId> {
         (0..count).map(|_| self.submit(on, &vec![1; COMMAND_BYTES])).collect()
     }
 
     /// Polls a server once, and returns the number of entries that it appends.
-    fn append_once(&mut self, id: u32) -> u64 {
+    fn append_once(&mut self, id: u64) -> u64 {
         let before = self[id].status().last_index.0;
         self[id].poll();
         self[id].status().last_index.0 - before

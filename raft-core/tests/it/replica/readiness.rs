@@ -8,7 +8,7 @@ use raft_core::{LogIndex, Message, NodeId};
 
 use crate::support::servers::{Servers, address};
 
-fn readiness(servers: &Servers, id: u32) -> Readiness {
+fn readiness(servers: &Servers, id: u64) -> Readiness {
     servers[id].status().readiness
 }
 
@@ -23,13 +23,13 @@ fn is_data_for_3(message: &Message) -> bool {
     message.to == NodeId(3) && matches!(message.body, Body::AppendEntries(_) | Body::InstallSnapshot(_))
 }
 
-fn check(servers: &mut Servers, on: u32, id: u32) -> Outcome {
+fn check(servers: &mut Servers, on: u64, id: u64) -> Outcome {
     let request = servers.next_request();
     servers[on].check_stoppable(request, NodeId(id));
     servers.outcome(request)
 }
 
-const fn needs(missing: u32) -> Outcome {
+const fn needs(missing: u64) -> Outcome {
     Outcome::Refused(Refusal::NeededForQuorum { missing: Some(NodeId(missing)) })
 }
 

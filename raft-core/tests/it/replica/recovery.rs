@@ -101,23 +101,23 @@ fn files(gap: (u64, u64)) -> Files {
 }
 
 /// Each response has one entry.
-fn config(id: u32) -> Config {
+fn config(id: u64) -> Config {
     let mut config = Config::new(NodeId(id));
     config.max_append_bytes = 1;
     config
 }
 
-fn peer(id: u32) -> (NodeId, PeerAddress) {
+fn peer(id: u64) -> (NodeId, PeerAddress) {
     (NodeId(id), PeerAddress { address: String::new(), source: AddressSource::List })
 }
 
-fn recovery(id: u32, size: u32, files: Files) -> Recovery {
+fn recovery(id: u64, size: u64, files: Files) -> Recovery {
     let peers = (1..=size).map(peer).collect();
     Recovery::new(config(id), peers, Box::new(Damaged(Rc::new(files.into()))))
 }
 
 /// A server that gets no ticks, and so stays a follower.
-fn follower(id: u32, terms: &[u64]) -> Server {
+fn follower(id: u64, terms: &[u64]) -> Server {
     let hard_state = HardState { current_term: Term(2), ..HardState::default() };
     let storage = MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)), Incarnation::UNKNOWN)
         .with_log(hard_state, entries(terms));
@@ -140,7 +140,7 @@ impl Servers {
     }
 
     /// Returns the outcome of server 3, as soon as it has one. Of the running servers, only `ids` get ticks.
-    fn recover(&mut self, ids: &[u32], ticks: u32) -> Option<String> {
+    fn recover(&mut self, ids: &[u64], ticks: u32) -> Option<String> {
         let outcome = (0..ticks).find_map(|_| {
             self.run_only(ids, 1);
             self.damaged.get_mut(&3)?.take_outcome()
@@ -192,7 +192,7 @@ fn n12_a_server_whose_response_arrives_slowly_is_not_asked_again() {
         recovery.tick();
         recovery.receiving(NodeId(1));
     }
-    let asked: Vec<u32> = std::iter::from_fn(|| recovery.next_message()).map(|message| message.to.0).collect();
+    let asked: Vec<u64> = std::iter::from_fn(|| recovery.next_message()).map(|message| message.to.0).collect();
     assert_eq!([1, 2].map(|id| asked.iter().filter(|to| **to == id).count()), [1, 10]);
 }
 
@@ -366,7 +366,7 @@ fn m13_a_leader_of_another_lineage_permits_no_reset() {
 
 #[test]
 fn m12_empty_servers_create_no_cluster_while_a_damaged_one_waits() {
-    let disk = |id: u32| storage_on(Incarnation(id.into()), 3, &[], 0);
+    let disk = |id: u64| storage_on(Incarnation(id), 3, &[], 0);
     let empty = |id| replica(config(id), Limits::default(), disk(id)).unwrap();
     let mut servers = Servers::with_damaged([empty(1), empty(2)], recovery(3, 3, files((4, 6))));
     let may_stand_in = |servers: &Servers| servers[1].node().stalled_founding().is_some();

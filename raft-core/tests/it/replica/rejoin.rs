@@ -17,7 +17,7 @@ const LONG_WAIT: u32 = 20 * ELECTION_TIMEOUT;
 const DEMOTE: ClusterRequest = ClusterRequest::AddLearner { id: NodeId(3), address: String::new() };
 const REMOVE: ClusterRequest = ClusterRequest::Remove { id: NodeId(3) };
 
-fn add_learner(id: u32) -> ClusterRequest {
+fn add_learner(id: u64) -> ClusterRequest {
     ClusterRequest::AddLearner { id: NodeId(id), address: address(id) }
 }
 
@@ -81,7 +81,7 @@ fn count_sent(servers: &Servers, text: &str) -> usize {
     servers.sent.iter().filter(|message| mentions(message, text)).count()
 }
 
-fn is_append_to(message: &Message, id: u32) -> bool {
+fn is_append_to(message: &Message, id: u64) -> bool {
     message.to == NodeId(id) && matches!(message.body, Body::AppendEntries(_))
 }
 

@@ -117,7 +117,7 @@ fn requests_that_reach_a_limit_exactly_are_accepted() {
 fn operator_requests_reach_the_node() {
     let mut servers = Servers::plain(3);
     servers.run(5);
-    let state = |servers: &Servers, peer: u32| {
+    let state = |servers: &Servers, peer: u64| {
         let followers = servers[1].status().followers;
         followers.into_iter().find(|(id, _)| *id == NodeId(peer)).map(|(_, progress)| progress.state())
     };
@@ -266,20 +266,20 @@ fn a_restarted_server_applies_its_log_again() {
 
 #[derive(Clone, Debug)]
 enum Op {
-    Submit { server: u32, command: u8 },
-    Cancel { server: u32, every: u64 },
-    Query { server: u32 },
-    Tick { server: u32, times: u32 },
+    Submit { server: u64, command: u8 },
+    Cancel { server: u64, every: u64 },
+    Query { server: u64 },
+    Tick { server: u64, times: u32 },
     Deliver { at: usize },
     Lose { at: usize },
-    Hang { server: u32, hangs: bool },
-    Fail { server: u32 },
-    Campaign { server: u32 },
-    Poll { server: u32 },
+    Hang { server: u64, hangs: bool },
+    Fail { server: u64 },
+    Campaign { server: u64 },
+    Poll { server: u64 },
 }
 
 fn op() -> impl Strategy<Value = Op> {
-    let server = || 1_u32..=3;
+    let server = || 1_u64..=3;
     prop_oneof![
         8 => (server(), 1_u8..4).prop_map(|(server, command)| Op::Submit { server, command }),
         2 => (server(), 1_u64..4).prop_map(|(server, every)| Op::Cancel { server, every }),

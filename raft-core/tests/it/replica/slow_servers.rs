@@ -27,7 +27,7 @@ fn cluster() -> Servers {
 
 impl Servers {
     /// Submits as many commands as these servers accept, in each of 20 ticks.
-    fn flood(&mut self, origins: &[u32]) {
+    fn flood(&mut self, origins: &[u64]) {
         for _ in 0..20 {
             for origin in origins {
                 (0..20).for_each(|_| _ = self.submit(*origin, &COMMAND));
@@ -37,7 +37,7 @@ impl Servers {
     }
 
     /// The number of entries that wait for this server's disk.
-    fn unsynced(&self, id: u32) -> u64 {
+    fn unsynced(&self, id: u64) -> u64 {
         let status = self[id].status();
         status.last_index.0 - status.persisted_index.0
     }

@@ -35,7 +35,7 @@ fn with_learner() -> Servers {
     servers
 }
 
-fn set_voters(ids: &[u32]) -> ClusterRequest {
+fn set_voters(ids: &[u64]) -> ClusterRequest {
     let voters = ids.iter().copied().map(NodeId).collect();
     let addresses = vec![(NodeId(2), address(2))];
     ClusterRequest::SetMembers(MembershipChange { voters, learners: Vec::new(), catch_up: true, addresses })

@@ -16,12 +16,12 @@ use crate::support::messages::{append_entries, message};
 use crate::support::servers::{Server, Servers, poll_and_run};
 
 /// A cluster whose servers compare their states after every fourth entry.
-fn cluster(size: u32) -> Servers {
+fn cluster(size: u64) -> Servers {
     Servers::plain_with(size, |_, limits| limits.state_digest_every = Some(4))
 }
 
 /// Like [`cluster`], after one command. From now on, server `wrong` computes wrong states.
-fn diverging_cluster(size: u32, wrong: u32) -> Servers {
+fn diverging_cluster(size: u64, wrong: u64) -> Servers {
     let mut servers = cluster(size);
     submit_all(&mut servers, 1, 1);
     servers[wrong].machine().unwrap().miscounts.set(true);
@@ -29,7 +29,7 @@ fn diverging_cluster(size: u32, wrong: u32) -> Servers {
 }
 
 /// Submits this number of commands, one after the other.
-fn submit_all(servers: &mut Servers, leader: u32, count: u64) {
+fn submit_all(servers: &mut Servers, leader: u64, count: u64) {
     for _ in 0..count {
         servers.submit(leader, &[1]);
         servers.settle();
@@ -174,7 +174,7 @@ fn cluster_without_tail(every: u64) -> Servers {
 }
 
 /// Submits commands while a follower is isolated, and then sends it a snapshot.
-fn catch_up_by_snapshot(servers: &mut Servers, leader: u32, follower: u32, count: u64) {
+fn catch_up_by_snapshot(servers: &mut Servers, leader: u64, follower: u64, count: u64) {
     servers.cut = Some(follower);
     submit_all(servers, leader, count);
     servers[leader].create_snapshot();
@@ -272,16 +272,16 @@ fn leader_after(reports: impl IntoIterator<Item = Event>) -> Node<MemStorage> {
     node
 }
 
-fn report(from: u32, index: u64, state: u8) -> Event {
+fn report(from: u64, index: u64, state: u8) -> Event {
     state_event(from, index, state, StateSource::Live)
 }
 
 /// The same for a state that was restored from the snapshot of a peer.
-fn restored_report(from: u32, index: u64, state: u8) -> Event {
+fn restored_report(from: u64, index: u64, state: u8) -> Event {
     state_event(from, index, state, StateSource::Restored)
 }
 
-fn state_event(from: u32, index: u64, state: u8, source: StateSource) -> Event {
+fn state_event(from: u64, index: u64, state: u8, source: StateSource) -> Event {
     let digest = StateDigest { index: LogIndex(index), state: Digest([state; 32]) };
     let report = StateReport { digest, source, is_disputed: false };
     match from {

@@ -7,7 +7,7 @@ use raft_core::replica::{Clients, Input, Outcome, StopKind};
 
 use crate::support::servers::{Servers, add};
 
-fn run_until_stopped(servers: &mut Servers, id: u32) {
+fn run_until_stopped(servers: &mut Servers, id: u64) {
     servers.run_until(|servers| servers[id].stop_steps.last() == Some(&Done));
 }
 

@@ -12,7 +12,7 @@ use crate::support::servers::{Servers, replica};
 use crate::support::sum::UNDECODABLE;
 
 /// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 900 bytes, and removes the whole log.
-fn cluster(size: u32) -> Servers {
+fn cluster(size: u64) -> Servers {
     let mut servers = Servers::plain_with(size, |config, limits| {
         config.tail_entries = 0;
         limits.snapshot_every_bytes = Some(900);

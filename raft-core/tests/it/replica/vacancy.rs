@@ -26,12 +26,12 @@ fn disk_of_3(servers: &Servers) -> Incarnation {
 }
 
 /// Whether member 3 votes, and its disk, in each configuration of a server's log.
-fn seats(servers: &Servers, on: u32) -> Vec<(bool, Incarnation)> {
+fn seats(servers: &Servers, on: u64) -> Vec<(bool, Incarnation)> {
     let configurations = servers[on].node().storage().configurations().unwrap();
     configurations.iter().map(|(_, it)| (it.is_voter(NodeId(3)), it.incarnation(NodeId(3)))).collect()
 }
 
-fn is_vacant(servers: &Servers, on: u32) -> bool {
+fn is_vacant(servers: &Servers, on: u64) -> bool {
     seats(servers, on).last().is_some_and(|(is_voter, disk)| *is_voter && disk.is_vacant())
 }
 

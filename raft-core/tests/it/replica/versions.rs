@@ -57,7 +57,7 @@ fn release(oldest: u32, newest: u32) -> Release {
 }
 
 /// A cluster that has applied one command under version 1. Then these servers got a release with version 2.
-fn upgraded(ids: &[u32]) -> Servers<Release> {
+fn upgraded(ids: &[u64]) -> Servers<Release> {
     let mut servers = Servers::stopped(|_| release(1, 1));
     servers.configure = Box::new(|config, _| {
         config.tail_entries = 0;
@@ -160,7 +160,7 @@ fn v2_the_migration_happens_once_at_its_entry_also_on_replay_and_after_a_restore
 #[test]
 fn v2_the_status_names_the_members_that_block_an_activation() {
     let mut servers = upgraded(&[1, 2]);
-    let blocked_by = |servers: &mut Servers<Release>, ids: &[u32]| {
+    let blocked_by = |servers: &mut Servers<Release>, ids: &[u64]| {
         servers.run(60);
         for id in [1, 2] {
             let pending = servers[id].status().upgrade.unwrap();

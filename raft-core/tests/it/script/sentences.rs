@@ -18,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 
 /// A command of a move, from the view of the server that it concerns.
 struct Facts<'a> {
-    id: u32,
+    id: u64,
     old: Server,
     new: Server,
     received: Option<Message>,
@@ -75,7 +75,7 @@ const CLAIMS: &[Claim] = &[
     ("but is longer", |it, n| it.old.last() == (it.candidate_log().0, n[0]) && it.candidate_log().1 == n[1] && n[0] > n[1]),
     ("votes for server", |it, n| it.has_sent(Kind::Vote) && it.new.vote == Some(n[0])),
     ("no other vote", |it, _| it.old.term < it.new.term || it.old.vote.is_none() || it.old.vote == it.new.vote),
-    ("voted for itself", |it, n| (it.old.vote, it.old.term) == (Some(it.id.into()), n[0])),
+    ("voted for itself", |it, n| (it.old.vote, it.old.term) == (Some(it.id), n[0])),
     ("voted for server", |it, n| (it.old.vote, it.old.term) == (Some(n[0]), n[1])),
     ("has already won term", |it, n| it.old.leader.is_some() && it.old.term == n[0]),
     ("no longer collects votes", |it, _| it.old.role != Candidate),
@@ -197,7 +197,7 @@ fn random_move(cluster: &Cluster, rng: &mut ChaCha8Rng) -> String {
     if !cluster.network.is_empty() && rng.random_ratio(3, 4) {
         return format!("d{}", rng.random_range(0..cluster.network.len()));
     }
-    let [id, other] = [(); 2].map(|()| rng.random_range(1..=cluster.nodes.len() as u32));
+    let [id, other] = [(); 2].map(|()| u64::from(rng.random_range(1..=cluster.nodes.len() as u32)));
     let letters = b"crrreeeeewwgggxfflts";
     match char::from(letters[rng.random_range(0..letters.len())]) {
         letter @ ('t' | 's') => letter.to_string(),
@@ -335,9 +335,9 @@ impl Facts<'_> {
 }
 
 impl Server {
-    fn of(cluster: &Cluster, id: u32) -> Self {
+    fn of(cluster: &Cluster, id: u64) -> Self {
         let node = cluster.node(id);
-        let number = |id: NodeId| u64::from(id.0);
+        let number = |id: NodeId| id.0;
         Self {
             role: node.role(),
             term: cluster.term(id),

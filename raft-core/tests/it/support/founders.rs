@@ -12,14 +12,14 @@ use crate::support::messages::{message, pre_vote_response, request_vote};
 
 pub const DISCOVERY_TICKS: u32 = 100;
 
-pub fn config(id: u32) -> Config {
+pub fn config(id: u64) -> Config {
     let mut config = Config::new(NodeId(id));
     config.discovery_ticks = DISCOVERY_TICKS;
     config
 }
 
 /// An empty disk with the initial members 1 to `voters`.
-pub fn disk(voters: u32, incarnation: u64) -> MemStorage {
+pub fn disk(voters: u64, incarnation: u64) -> MemStorage {
     MemStorage::new(Configuration::new((1..=voters).map(NodeId)), Incarnation(incarnation))
 }
 
@@ -29,7 +29,7 @@ pub fn new_cluster(modify: impl Fn(&mut Config)) -> Cluster {
     for id in 1..=3 {
         let mut config = config(id);
         modify(&mut config);
-        cluster.add(config, disk(3, id.into()));
+        cluster.add(config, disk(3, id));
     }
     cluster
 }
@@ -45,12 +45,12 @@ pub fn with_data() -> Cluster {
     cluster
 }
 
-pub fn wipe(cluster: &mut Cluster, id: u32, incarnation: u64) {
+pub fn wipe(cluster: &mut Cluster, id: u64, incarnation: u64) {
     cluster.restart(id, disk(3, incarnation).into());
 }
 
 /// The report of an unused disk whose server lists the servers 1 to 3.
-pub fn report(id: u32, disk: u64) -> EmptyServer {
+pub fn report(id: u64, disk: u64) -> EmptyServer {
     EmptyServer::new(NodeId(id), Incarnation(disk), HardState::default(), [1, 2, 3].map(NodeId).into()).unwrap()
 }
 
@@ -67,8 +67,8 @@ pub fn promised_disk(incarnation: u64) -> MemStorage {
 }
 
 /// The notices of a server for which `is_wanted` holds.
-pub fn notices(cluster: &Cluster, id: u32, is_wanted: impl Fn(&Notice) -> bool) -> Vec<Notice> {
-    let wanted = |(by, action): &(u32, Action)| match action {
+pub fn notices(cluster: &Cluster, id: u64, is_wanted: impl Fn(&Notice) -> bool) -> Vec<Notice> {
+    let wanted = |(by, action): &(u64, Action)| match action {
         Action::Notice(notice) if *by == id && is_wanted(notice) => Some(notice.clone()),
         _ => None,
     };

@@ -10,7 +10,7 @@ use raft_core::{Action, Entry, LogIndex, Message, NodeId, StateMachine, Storage,
 use crate::support::cluster::entries;
 use crate::support::server::Server;
 
-pub fn message(from: u32, to: u32, term: u64, body: Body) -> Message {
+pub fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
     Message::new(NodeId(from), NodeId(to), Term(term), body)
 }
 
@@ -21,7 +21,7 @@ pub fn receive(server: &mut Server<impl StateMachine, impl Storage, impl Transpo
 }
 
 /// The messages among these actions that go to `to`.
-pub fn sent_to(actions: &[Action], to: u32) -> Vec<Body> {
+pub fn sent_to(actions: &[Action], to: u64) -> Vec<Body> {
     let sent = |action: &Action| match action {
         Action::Send(message) if message.to == NodeId(to) => Some(message.body.clone()),
         _ => None,
@@ -29,7 +29,7 @@ pub fn sent_to(actions: &[Action], to: u32) -> Vec<Body> {
     actions.iter().filter_map(sent).collect()
 }
 
-pub fn send(from: u32, to: u32, term: u64, body: Body) -> Action {
+pub fn send(from: u64, to: u64, term: u64, body: Body) -> Action {
     Action::Send(message(from, to, term, body))
 }
 

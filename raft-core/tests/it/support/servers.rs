@@ -27,7 +27,7 @@ type Configure = dyn Fn(&mut Config, &mut Limits);
 /// `servers[id]` is the running server with this id.
 pub struct Servers<M = Sum> {
     /// Creates the state machine of the server with this id.
-    pub machine: Box<dyn Fn(u32) -> M>,
+    pub machine: Box<dyn Fn(u64) -> M>,
     /// Changes the defaults at each start of a server.
     pub configure: Box<Configure>,
     /// Applies to the next start only.
@@ -39,23 +39,23 @@ pub struct Servers<M = Sum> {
     /// The real time. Each server's monotonic clock has another origin.
     pub now: Duration,
     /// The wall clock of a server at a real time.
-    pub wall_clock: fn(u32, Duration) -> Duration,
+    pub wall_clock: fn(u64, Duration) -> Duration,
     /// Selects the messages that are lost.
     pub is_lost: fn(&Message) -> bool,
     /// All messages from and to this server are lost.
-    pub cut: Option<u32>,
+    pub cut: Option<u64>,
     /// The messages that `is_lost` and `cut` have selected.
     pub undelivered: VecDeque<Message>,
     pub in_flight: VecDeque<Message>,
-    pub running: BTreeMap<u32, Server<M>>,
+    pub running: BTreeMap<u64, Server<M>>,
     /// The servers that repair their storage instead of running.
-    pub damaged: BTreeMap<u32, Recovery>,
+    pub damaged: BTreeMap<u64, Recovery>,
     /// The notices of the damaged servers.
     pub recovery_notices: Vec<String>,
     /// These servers receive no responses to their requests.
-    pub deaf: Vec<u32>,
+    pub deaf: Vec<u64>,
     /// These servers greet like release 0.4.0. A message for them that this release can't decode fails the test.
-    pub older: Vec<u32>,
+    pub older: Vec<u64>,
     /// If set, each third `Body::Cluster` message is lost, and the others arrive twice.
     pub is_unreliable: bool,
     /// All `Body::Cluster` messages that were sent.
@@ -63,7 +63,7 @@ pub struct Servers<M = Sum> {
     pub outcomes: BTreeMap<RequestId, Outcome>,
     /// The answer to an empty query, at the moment when a read was confirmed.
     pub answers: BTreeMap<RequestId, Bytes>,
-    pub notices: Vec<(u32, Notice)>,
+    pub notices: Vec<(u64, Notice)>,
     pub counter: u64,
 }
 
@@ -74,12 +74,12 @@ impl Servers {
     }
 
     /// Servers with low limits, and without addresses and incarnations. Server 1 leads, and its no-op is the only entry.
-    pub fn plain(size: u32) -> Self {
+    pub fn plain(size: u64) -> Self {
         Self::plain_with(size, |_, _| ())
     }
 
     /// Like [`plain`](Self::plain), with modified configurations and limits.
-    pub fn plain_with(size: u32, change: impl Fn(&mut Config, &mut Limits) + 'static) -> Self {
+    pub fn plain_with(size: u64, change: impl Fn(&mut Config, &mut Limits) + 'static) -> Self {
         let mut servers = Self { has_addresses: false, ..Self::stopped(|_| Sum::default()) };
         servers.configure = Box::new(move |config, limits| {
             limits.max_command_bytes = 100;
@@ -104,7 +104,7 @@ impl Servers {
     }
 
     /// Adds 1 this number of times, one after the other and without a tick. Returns the sum.
-    pub fn increment(&mut self, on: u32, times: u64) -> u64 {
+    pub fn increment(&mut self, on: u64, times: u64) -> u64 {
         for _ in 0..times {
             let request = self.submit(on, &[1]);
             self.settle();
@@ -115,7 +115,7 @@ impl Servers {
 }
 
 impl<M: StateMachine> Servers<M> {
-    pub fn stopped(machine: impl Fn(u32) -> M + 'static) -> Self {
+    pub fn stopped(machine: impl Fn(u64) -> M + 'static) -> Self {
         Self {
             machine: Box::new(machine),
             configure: Box::new(|_, _| ()),
@@ -155,13 +155,13 @@ impl<M: StateMachine> Servers<M> {
         self
     }
 
-    pub fn start(&mut self, id: u32, storage: Option<MemStorage>, change: impl Fn(&mut Config)) {
+    pub fn start(&mut self, id: u64, storage: Option<MemStorage>, change: impl Fn(&mut Config)) {
         self.try_start(id, storage, (self.machine)(id), change).unwrap();
     }
 
     pub fn try_start(
         &mut self,
-        id: u32,
+        id: u64,
         storage: Option<MemStorage>,
         machine: M,
         change: impl Fn(&mut Config),
@@ -184,30 +184,30 @@ impl<M: StateMachine> Servers<M> {
         Ok(())
     }
 
-    pub fn restart(&mut self, id: u32) {
+    pub fn restart(&mut self, id: u64) {
         let storage = self.stop(id);
         self.start(id, Some(storage), |_| ());
     }
 
     /// Restarts a server as one of the [`older`](Self::older) release.
-    pub fn roll_back(&mut self, id: u32) {
+    pub fn roll_back(&mut self, id: u64) {
         self.older.push(id);
         self.restart(id);
     }
 
-    pub fn submit(&mut self, on: u32, command: &[u8]) -> RequestId {
+    pub fn submit(&mut self, on: u64, command: &[u8]) -> RequestId {
         let request = self.next_request();
         self[on].submit(request, command);
         request
     }
 
-    pub fn write(&mut self, on: u32, command: &[u8]) -> Outcome {
+    pub fn write(&mut self, on: u64, command: &[u8]) -> Outcome {
         let request = self.submit(on, command);
         self.settle();
         self.outcome(request)
     }
 
-    pub fn query(&mut self, on: u32) -> RequestId {
+    pub fn query(&mut self, on: u64) -> RequestId {
         let request = self.next_request();
         self[on].read(request);
         request
@@ -237,11 +237,11 @@ impl<M: StateMachine> Servers<M> {
         });
     }
 
-    pub fn join(&mut self, id: u32) {
+    pub fn join(&mut self, id: u64) {
         self.start(id, None, |config| config.is_initial_member = false);
     }
 
-    pub fn reset(&mut self, id: u32, was_voter: bool) {
+    pub fn reset(&mut self, id: u64, was_voter: bool) {
         let lineage = self[id].status().lineage;
         let disk = self[id].storage_mut().incarnation();
         self.start(id, None, |config| {
@@ -249,23 +249,23 @@ impl<M: StateMachine> Servers<M> {
         });
     }
 
-    pub fn stop(&mut self, id: u32) -> MemStorage {
+    pub fn stop(&mut self, id: u64) -> MemStorage {
         self.running.remove(&id).unwrap().storage_mut().inner.clone().reopen()
     }
 
-    pub fn leader(&self) -> u32 {
+    pub fn leader(&self) -> u64 {
         *self.running.iter().find(|(_, server)| server.node().role() == RoleName::Leader).unwrap().0
     }
 
-    pub fn members(&self, id: u32) -> String {
+    pub fn members(&self, id: u64) -> String {
         self[id].node().configuration().to_string()
     }
 
-    pub fn role(&self, on: u32, id: u32) -> Option<MemberRole> {
+    pub fn role(&self, on: u64, id: u64) -> Option<MemberRole> {
         self[on].status().members.iter().find(|member| member.id.0 == id).map(|member| member.role)
     }
 
-    pub fn request(&mut self, on: u32, change: ClusterRequest) -> RequestId {
+    pub fn request(&mut self, on: u64, change: ClusterRequest) -> RequestId {
         let request = self.next_request();
         self[on].request(request, change);
         request
@@ -276,7 +276,7 @@ impl<M: StateMachine> Servers<M> {
         self.outcomes[&request].clone()
     }
 
-    pub fn call(&mut self, on: u32, change: ClusterRequest) -> Outcome {
+    pub fn call(&mut self, on: u64, change: ClusterRequest) -> Outcome {
         let request = self.request(on, change);
         self.outcome(request)
     }
@@ -297,7 +297,7 @@ impl<M: StateMachine> Servers<M> {
     }
 
     /// Only these servers and the damaged ones get the ticks. The others still handle messages.
-    pub fn run_only(&mut self, ids: &[u32], ticks: u32) {
+    pub fn run_only(&mut self, ids: &[u64], ticks: u32) {
         for _ in 0..ticks {
             self.now += TICK;
             ids.iter().for_each(|id| self[*id].tick());
@@ -327,7 +327,7 @@ impl<M: StateMachine> Servers<M> {
 
     fn poll(&mut self) {
         for (id, server) in &mut self.running {
-            server.set_time(self.now + Duration::from_secs(1000) * *id, (self.wall_clock)(*id, self.now));
+            server.set_time(self.now + Duration::from_secs(1000 * (id % 1000)), (self.wall_clock)(*id, self.now));
             server.poll();
             (self.run_tasks)(server);
         }
@@ -402,27 +402,27 @@ impl<M: StateMachine> Servers<M> {
     }
 
     /// Removes and returns all notices of a server.
-    pub fn take_notices(&mut self, id: u32) -> Vec<Notice> {
+    pub fn take_notices(&mut self, id: u64) -> Vec<Notice> {
         let mut notices: Vec<_> = self.notices.extract_if(.., |(by, _)| *by == id).map(|(_, notice)| notice).collect();
         notices.extend(std::iter::from_fn(|| self[id].next_notice()));
         notices
     }
 
-    pub fn count(&self, id: u32, notice: &Notice) -> usize {
+    pub fn count(&self, id: u64, notice: &Notice) -> usize {
         self.notices.iter().filter(|(by, seen)| *by == id && seen == notice).count()
     }
 }
 
-impl<M> Index<u32> for Servers<M> {
+impl<M> Index<u64> for Servers<M> {
     type Output = Server<M>;
 
-    fn index(&self, id: u32) -> &Server<M> {
+    fn index(&self, id: u64) -> &Server<M> {
         self.running.get(&id).unwrap()
     }
 }
 
-impl<M> IndexMut<u32> for Servers<M> {
-    fn index_mut(&mut self, id: u32) -> &mut Server<M> {
+impl<M> IndexMut<u64> for Servers<M> {
+    fn index_mut(&mut self, id: u64) -> &mut Server<M> {
         self.running.get_mut(&id).unwrap()
     }
 }
@@ -459,14 +459,14 @@ pub fn empty_storage(incarnation: u64) -> MemStorage {
     MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)), Incarnation(incarnation))
 }
 
-pub fn address(id: u32) -> String {
+pub fn address(id: u64) -> String {
     format!("host{id}:1")
 }
 
-pub fn transfer(target: Option<u32>) -> ClusterRequest {
+pub fn transfer(target: Option<u64>) -> ClusterRequest {
     ClusterRequest::TransferLeadership { target: target.map(NodeId) }
 }
 
-pub fn add(id: u32) -> ClusterRequest {
+pub fn add(id: u64) -> ClusterRequest {
     ClusterRequest::AddVoter { id: NodeId(id), address: address(id) }
 }

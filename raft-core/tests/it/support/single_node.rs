@@ -94,7 +94,7 @@ impl SingleNode {
     }
 }
 
-pub fn config(id: u32) -> Config {
+pub fn config(id: u64) -> Config {
     let mut config = Config::new(NodeId(id));
     config.max_chunk_bytes = 4;
     config.tail_entries = 0;

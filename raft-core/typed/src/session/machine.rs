@@ -141,6 +141,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.adopt_new_rules();
     }
 
+    fn has_new_rules(&self) -> bool {
+        self.machine.has_new_rules()
+    }
+
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {
         self.machine.dry_run(migrate);
     }

@@ -13,7 +13,6 @@ use raft_kv::store::{
     QUERIES_MAX, RangePage, RangeQuery, Value,
 };
 use raft_typed::codec;
-use rand::RngExt;
 
 use super::Observations;
 use super::mix::{Draw, TaskKind};
@@ -130,11 +129,11 @@ impl CoordinatorStep<'_, '_> {
         let is_finishing = self.shared.is_finishing;
         for open in self.client.open.extract_if(.., |open| open.due <= now) {
             self.io.record(|| format!("{}: timed out", open.task.name()));
-            self.client.server = next_server(self.client.server, self.io);
+            self.client.server = self.io.server_after(self.client.server);
         }
         if let Some(lease) = self.client.lease.as_mut().filter(|lease| lease.renew_at <= now && !is_finishing) {
             lease.renew_at = now + lease.renew_every;
-            lease.server = next_server(lease.server, self.io);
+            lease.server = self.io.server_after(lease.server);
             let id = lease.id;
             let server = lease.server;
             self.send_to(server, Task::Renew(id));
@@ -158,8 +157,7 @@ impl CoordinatorStep<'_, '_> {
         // The last tasks have a deadline, so they stay with a server that answers.
         let permille = if matches!(task, Task::Watch(_)) { 500 } else { 150 };
         let goes_anywhere = self.client.last.is_none() && chance(self.io.rng, permille);
-        let server =
-            if goes_anywhere { NodeId(self.io.rng.random_range(1..=self.io.servers)) } else { self.client.server };
+        let server = if goes_anywhere { self.io.any_server() } else { self.client.server };
         self.send_to(server, task);
     }
 
@@ -294,8 +292,4 @@ fn command(operations: impl Into<Operations>) -> Call {
 
 fn query(query: KvQuery, copies: usize) -> Call {
     Call::Query(codec::encode(&InlineList::<KvQuery>::from(vec![query; copies])).into())
-}
-
-pub(super) const fn next_server(server: NodeId, io: &ClientContext<'_>) -> NodeId {
-    NodeId(server.0 % io.servers + 1)
 }

@@ -6,7 +6,7 @@ use raft_core_sim::workload::CallOutcome;
 use raft_kv::store::{Expiry, Lease, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, StoreError};
 use raft_typed::codec;
 
-use super::client::{CoordinatorStep, HeldLease, LastTask, OpenCall, Task, counter_query, next_server, number_value};
+use super::client::{CoordinatorStep, HeldLease, LastTask, OpenCall, Task, counter_query, number_value};
 use super::promises::Timer;
 use super::reads::WatchPosition;
 
@@ -21,7 +21,7 @@ impl CoordinatorStep<'_, '_> {
             CallOutcome::Answered { index, reply } => (index, self.answered(open, &reply)),
             other => {
                 self.io.record(|| format!("{}: {other:?} from server {server}", open.task.name()));
-                self.client.server = next_server(server, self.io);
+                self.client.server = self.io.server_after(server);
                 return Ok(());
             }
         };

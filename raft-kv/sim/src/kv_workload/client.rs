@@ -208,7 +208,7 @@ impl ClientStep<'_, '_> {
     fn start(&mut self, task: ClientTask) {
         self.client.begun += 1;
         let server = match task {
-            ClientTask::Read(_) if chance(self.io.rng, self.shared.mix.habits.read_anywhere) => any_server(self.io),
+            ClientTask::Read(_) if chance(self.io.rng, self.shared.mix.habits.read_anywhere) => self.io.any_server(),
             _ => self.client.leader,
         };
         let is_last = self.client.last.is_some() && !matches!(task, ClientTask::OpenSession { .. });
@@ -378,13 +378,9 @@ impl PendingOperation {
     }
 }
 
-fn any_server(io: &mut ClientContext<'_>) -> NodeId {
-    NodeId(io.rng.random_range(1..=io.servers.max(1)))
-}
-
 fn any_server_but(server: NodeId, io: &mut ClientContext<'_>) -> NodeId {
-    let drawn = any_server(io);
-    if drawn == server { NodeId(server.0 % io.servers.max(1) + 1) } else { drawn }
+    let drawn = io.any_server();
+    if drawn == server { io.server_after(server) } else { drawn }
 }
 
 /// Exponential backoff with jitter, up to 640 ms.

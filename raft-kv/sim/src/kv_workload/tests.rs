@@ -33,7 +33,7 @@ enum ServerBug {
     HalfTransacts,
 }
 
-const SERVERS: u32 = 3;
+const SERVERS: u64 = 3;
 
 struct TestCluster {
     rng: Rng,
@@ -126,7 +126,7 @@ impl TestCluster {
         let mut io = ClientContext {
             now: self.now,
             rng: &mut self.rng,
-            servers: SERVERS,
+            servers: &[NodeId(1), NodeId(2), NodeId(3)],
             think: Time::millis(20),
             calls: Vec::new(),
             wake_at: None,
@@ -145,7 +145,7 @@ impl TestCluster {
     }
 
     fn serve(&mut self, workload: &mut KvWorkload, server: NodeId, call: &Call) -> Result<CallOutcome, String> {
-        let leader = NodeId(1 + u32::try_from(self.now.0 / 5_000_000).unwrap() % SERVERS);
+        let leader = NodeId(1 + self.now.0 / 5_000_000 % SERVERS);
         let outcome = match call {
             Call::Command(_) if server != leader => {
                 let leader = chance(&mut self.rng, 700).then_some(leader);

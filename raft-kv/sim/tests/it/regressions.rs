@@ -77,6 +77,12 @@ fn some_seeds_restart_a_single_voter_on_a_slow_disk() {
     assert!(count >= 10, "only {count} of 1000 seeds");
 }
 
+#[test]
+fn some_seeds_have_large_ids() {
+    let count = (0..1000).map(draw_plan).filter(|plan| plan.shape.has_large_ids).count();
+    assert!((100..300).contains(&count), "{count} of 1000 seeds");
+}
+
 fn fnv(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }

@@ -15,7 +15,7 @@ use raft_core::{LogIndex, Payload};
 
 use super::super::OpenError;
 use super::super::frame::{
-    BlockRef, Checkpoint, FRAME_HEADER_LEN, FrameBlocks, FrameBody, FrameHeader, HARD_STATE_LEN, SEGMENT_HEADER_LEN,
+    BlockRef, Checkpoint, FRAME_HEADER_LEN, FrameBlocks, FrameBody, FrameHeader, HARD_STATE_LENS, SEGMENT_HEADER_LEN,
     SegmentHeader, VERSION,
 };
 use super::super::frame_replay::{FrameReplay, FrameReplayError};
@@ -377,7 +377,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         // The damage may hide a later vote. The known vote stays valid only if exactly one frame was skipped, and its
         // intact header shows another length than that of a vote.
         let end = |header: FrameHeader| at.saturating_add(FRAME_HEADER_LEN as u64).saturating_add(header.len as u64);
-        let hides_no_vote = |header: FrameHeader| header.len != HARD_STATE_LEN && resume_at == Some(end(header));
+        let hides_no_vote =
+            |header: FrameHeader| !HARD_STATE_LENS.contains(&header.len) && resume_at == Some(end(header));
         let hard_state = if intact_header.is_some_and(hides_no_vote) { self.hard_state } else { None };
         self.lose_replay();
         self.hard_state = hard_state;

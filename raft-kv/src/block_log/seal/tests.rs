@@ -34,6 +34,23 @@ fn d15_an_unchanged_seal_is_copied_once_it_is_durable() {
 }
 
 #[test]
+fn d6_a_vote_for_a_large_id_is_sealed_without_growing_the_file() {
+    let mut log = create(LONG);
+    let len = log.disk().bytes(SEAL).len();
+    for (term, id) in [(1, u64::MAX), (2, 3), (3, 1 << 32)] {
+        write(&mut log, vote(term, id)).unwrap();
+        for _slot in SLOT_OFFSETS {
+            sync(&mut log);
+            log.seal(LogIndex(0));
+        }
+        sync(&mut log);
+        let vote_in = |offset| Seal::read_slot(log.disk(), offset).unwrap().unwrap().end.hard_state.voted_for;
+        assert_eq!(SLOT_OFFSETS.map(vote_in), [Some(raft_core::NodeId(id)); 2]);
+        assert_eq!(log.disk().bytes(SEAL).len(), len);
+    }
+}
+
+#[test]
 fn d15_a_damaged_slot_is_written_again() {
     let mut log = create(LONG);
     append(&mut log, 1, 1);

@@ -89,7 +89,7 @@ pub(crate) fn close(log: Log<FileDisk>) {
 }
 
 /// Id 0 stands for no vote.
-pub(crate) fn vote(term: u64, id: u32) -> WriteOp {
+pub(crate) fn vote(term: u64, id: u64) -> WriteOp {
     WriteOp::HardState(HardState {
         current_term: Term(term),
         voted_for: (id != 0).then_some(NodeId(id)),
@@ -112,7 +112,7 @@ pub(crate) fn describe(log: &impl Storage, index: u64) -> SnapshotMeta {
         last_included_index: LogIndex(index),
         last_included_term: log.term(LogIndex(index).min(log.last_index())).unwrap(),
         digest: log.digest(LogIndex(index)).unwrap_or(other),
-        configuration: Configuration::new([NodeId(index as u32), NodeId(1)]),
+        configuration: Configuration::new([NodeId(index), NodeId(1)]),
         state: Some(Digest([!index as u8; 32])),
         apply_state: raft_core::replica::ApplyState::new(),
     }

@@ -131,7 +131,7 @@ pub(super) enum LogOperation {
     /// Truncates this number of blocks, or as many as possible.
     Truncate(u64),
     /// The arguments of [`vote`].
-    HardState(u64, u32),
+    HardState(u64, u64),
     /// Covers all but the last `back` blocks, and keeps `tail` of the covered ones.
     Snapshot { back: u64, len: usize, chunks: usize, tail: u64 },
     /// A snapshot beyond the last block, whose term is higher by `terms`. No block is kept.
@@ -179,7 +179,7 @@ pub(super) fn writes(log: &impl Storage, step: &LogOperation) -> Vec<WriteOp> {
 }
 
 fn entry(index: u64, term: u64, len: usize) -> Entry {
-    let members = Configuration::new([NodeId(index as u32), NodeId(2)]);
+    let members = Configuration::new([NodeId(index), NodeId(2)]);
     let payload = match len {
         _ if index.is_multiple_of(7) => Payload::Configuration(members.to_bytes().into()),
         0 => Payload::Noop,

@@ -25,7 +25,7 @@ fn next_op(model: &LogModel) -> WriteOp {
         return WriteOp::Truncate(last.height);
     }
     if last.term.0 == term {
-        return vote(term + 1, u32::from(!term.is_multiple_of(4)));
+        return vote(term + 1, u64::from(!term.is_multiple_of(4)));
     }
     let len = |index: u64| if index.is_multiple_of(7) { 9000 } else { (index * 13 % 300) as usize };
     append_op(last, &[1, 2, 3].map(|ahead| (term, len(last.height.0 + ahead))))

@@ -21,7 +21,7 @@ fn step() -> impl Strategy<Value = Step> {
     let operation = prop_oneof![
         6 => prop::collection::vec((0_u64..2, length), 1..4).prop_map(LogOperation::Append),
         2 => (1_u64..5).prop_map(LogOperation::Truncate),
-        2 => (0_u64..99, 0_u32..4).prop_map(|(term, id)| LogOperation::HardState(term, id)),
+        2 => (0_u64..99, 0_u64..4).prop_map(|(term, id)| LogOperation::HardState(term, id.pow(30))),
         2 => snapshots,
         1 => Just(LogOperation::Incomplete),
     ];

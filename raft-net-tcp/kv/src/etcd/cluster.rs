@@ -56,7 +56,7 @@ impl Handler {
             header: self.header(revision),
             version: SERVER_VERSION.into(),
             db_size: size,
-            leader: status.leader.map_or(0, |id| id.0.into()),
+            leader: status.leader.map_or(0, |id| id.0),
             raft_index: status.commit_index.0,
             raft_term: status.term.0,
             raft_applied_index: status.last_applied.0,
@@ -92,7 +92,7 @@ impl ClusterView {
     /// recovery changes.
     pub(super) fn header(&self, revision: u64) -> ResponseHeader {
         let (cluster_id, raft_term) = self.status.borrow().as_ref().map_or((0, 0), |it| (it.lineage.0, it.term.0));
-        ResponseHeader { cluster_id, member_id: self.id.0.into(), revision: signed(revision), raft_term }
+        ResponseHeader { cluster_id, member_id: self.id.0, revision: signed(revision), raft_term }
     }
 
     /// Succeeds if this server may answer from its own state, without asking the leader. Waits a few seconds for that

@@ -97,7 +97,7 @@ impl Handler {
                 Alarm::Corrupt => AlarmType::Corrupt as i32,
             })
             .filter(|alarm| is_get && is_requested(alarm))
-            .map(|alarm| AlarmMember { member_id: status.id.0.into(), alarm });
+            .map(|alarm| AlarmMember { member_id: status.id.0, alarm });
         Ok(AlarmResponse { header: self.header(revision), alarms: alarms.collect() })
     }
 

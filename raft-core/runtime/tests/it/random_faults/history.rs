@@ -79,7 +79,12 @@ impl History {
                 (_, None) => continue,
             };
             let Call { server, request, invoked, .. } = *call;
-            operations.push(ClientOperation { client: server.0, input: request, invoked, returned: Some(returned) });
+            operations.push(ClientOperation {
+                client: server.0 as u32,
+                input: request,
+                invoked,
+                returned: Some(returned),
+            });
         }
         if let Err(error) = linearizability::check(&Length, &operations) {
             panic!("{error}");

@@ -67,10 +67,10 @@ impl StateMachine for SumMachine {
 pub(super) struct TestGroup {
     pub(super) oracle: Oracle,
     /// The running servers.
-    pub(super) servers: BTreeMap<u32, TestReplica>,
+    pub(super) servers: BTreeMap<u64, TestReplica>,
     /// The disks of the crashed servers.
-    pub(super) disks: BTreeMap<u32, SimStorage>,
-    pub(super) incarnations: BTreeMap<u32, Incarnation>,
+    pub(super) disks: BTreeMap<u64, SimStorage>,
+    pub(super) incarnations: BTreeMap<u64, Incarnation>,
     /// The state machine that each start of a server copies.
     pub(super) machine: SumMachine,
     pub(super) state_digest_every: Option<u64>,
@@ -79,7 +79,7 @@ pub(super) struct TestGroup {
     pub(super) rng: Rng,
     initial_members: Configuration,
     /// The number of servers, including those that are not members.
-    all: u32,
+    all: u64,
     /// The number of starts so far, which gives each process its seed and boot id.
     starts: u64,
     requests: u64,
@@ -108,12 +108,12 @@ pub(super) fn limits() -> ServerLimits {
 
 impl TestGroup {
     /// Starts `voters` initial members, and `others` servers that can be added later.
-    pub(super) fn new(seed: u64, voters: u32, others: u32) -> Self {
+    pub(super) fn new(seed: u64, voters: u64, others: u64) -> Self {
         let mut group = Self {
             oracle: Oracle::new(&limits()),
             servers: BTreeMap::new(),
             disks: BTreeMap::new(),
-            incarnations: (1..=voters + others).map(|id| (id, Incarnation(u64::from(id) + 7))).collect(),
+            incarnations: (1..=voters + others).map(|id| (id, Incarnation(id + 7))).collect(),
             machine: SumMachine::default(),
             state_digest_every: limits().state_digest_every,
             network: Vec::new(),
@@ -128,16 +128,16 @@ impl TestGroup {
     }
 
     fn start_all(&mut self) {
-        let down: Vec<u32> = (1..=self.all).filter(|id| !self.servers.contains_key(id)).collect();
+        let down: Vec<u64> = (1..=self.all).filter(|id| !self.servers.contains_key(id)).collect();
         down.into_iter().for_each(|id| self.start(id));
     }
 
-    pub(super) fn start(&mut self, id: u32) {
+    pub(super) fn start(&mut self, id: u64) {
         self.try_start(id).unwrap();
     }
 
     /// Starts a server on its disk, or on an empty one. Returns the violation that the oracle finds at the start.
-    pub(super) fn try_start(&mut self, id: u32) -> Result<(), Failure> {
+    pub(super) fn try_start(&mut self, id: u64) -> Result<(), Failure> {
         self.starts += 1;
         let disk = self.disks.remove(&id).unwrap_or_else(|| SimStorage::new(format!("disk {id}")));
         let log = disk.open(self.initial_members.clone(), self.incarnations[&id]).unwrap();
@@ -159,7 +159,7 @@ impl TestGroup {
     }
 
     /// Crashes a server. The first `unsynced` of its unsynced writes survive.
-    pub(super) fn crash(&mut self, id: u32, unsynced: usize) {
+    pub(super) fn crash(&mut self, id: u64, unsynced: usize) {
         if let Some(mut server) = self.servers.remove(&id) {
             let disk = server.storage_mut().inner().clone();
             disk.crash_keeping(unsynced);
@@ -169,7 +169,7 @@ impl TestGroup {
     }
 
     /// Restarts a server with an empty disk.
-    pub(super) fn wipe(&mut self, id: u32, incarnation: Incarnation) {
+    pub(super) fn wipe(&mut self, id: u64, incarnation: Incarnation) {
         self.crash(id, 0);
         self.disks.remove(&id);
         self.oracle.wiped(NodeId(id));
@@ -178,7 +178,7 @@ impl TestGroup {
     }
 
     /// Gives an input to a server if it runs, and passes its outputs to the oracle. Panics at a violation.
-    pub(super) fn input(&mut self, id: u32, give: impl FnOnce(&mut TestReplica)) {
+    pub(super) fn input(&mut self, id: u64, give: impl FnOnce(&mut TestReplica)) {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let fail = |failure: Failure| panic!("{failure}");
         give(server);
@@ -196,12 +196,12 @@ impl TestGroup {
         }
     }
 
-    pub(super) fn accept(&mut self, id: u32, input: Input<'_, WatchedMachine<SumMachine>>) {
+    pub(super) fn accept(&mut self, id: u64, input: Input<'_, WatchedMachine<SumMachine>>) {
         self.input(id, |server| server.accept(Now::default(), input));
     }
 
     /// Makes the writes of a server durable.
-    pub(super) fn sync(&mut self, id: u32) {
+    pub(super) fn sync(&mut self, id: u64) {
         self.input(id, |server| {
             let disk = server.storage_mut().inner();
             disk.begin_sync();
@@ -215,14 +215,14 @@ impl TestGroup {
         self.accept(message.to.0, Input::Message(message));
     }
 
-    pub(super) fn submit(&mut self, id: u32) {
+    pub(super) fn submit(&mut self, id: u64) {
         self.requests += 1;
         let command = [u8::try_from(self.requests % 251).unwrap()];
         let request = RequestId(self.requests);
         self.accept(id, Input::Request(request, Deadline::NEVER, Operation::Write { command: &command, term: None }));
     }
 
-    pub(super) fn read(&mut self, id: u32) {
+    pub(super) fn read(&mut self, id: u64) {
         self.requests += 1;
         let request = RequestId(self.requests);
         self.oracle.read_arrived(NodeId(id), request);
@@ -230,12 +230,12 @@ impl TestGroup {
     }
 
     /// Returns the leader with the highest term.
-    pub(super) fn leader(&self) -> Option<u32> {
+    pub(super) fn leader(&self) -> Option<u64> {
         let leading = self.servers.iter().filter(|(_, server)| server.node().role() == RoleName::Leader);
         leading.max_by_key(|(_, server)| server.node().current_term()).map(|(id, _)| *id)
     }
 
-    pub(super) fn set_voters(&mut self, voters: impl Iterator<Item = u32>, catch_up: bool) {
+    pub(super) fn set_voters(&mut self, voters: impl Iterator<Item = u64>, catch_up: bool) {
         let voters = voters.map(NodeId).collect();
         self.change(MembershipChange { voters, learners: vec![], catch_up, addresses: vec![] });
         self.settle();
@@ -249,7 +249,7 @@ impl TestGroup {
     }
 
     /// Makes a request, and does not wait for the reply.
-    pub(super) fn request(&mut self, id: u32, change: ClusterRequest) {
+    pub(super) fn request(&mut self, id: u64, change: ClusterRequest) {
         let request = RequestId(u64::MAX);
         self.input(id, |server| {
             server.accept(Now::default(), Input::Request(request, Deadline::NEVER, Operation::Change(change)));

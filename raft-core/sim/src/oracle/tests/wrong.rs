@@ -18,7 +18,7 @@ use crate::oracle::past::ClusterPast;
 use crate::oracle::shadow::EntryMark;
 
 /// Returns an idle group of three voters, its leader, and one follower.
-fn settled() -> (TestGroup, u32, u32) {
+fn settled() -> (TestGroup, u64, u64) {
     let mut group = TestGroup::new(1, 3, 0);
     group.settle();
     let leader = group.leader().unwrap();
@@ -26,7 +26,7 @@ fn settled() -> (TestGroup, u32, u32) {
 }
 
 /// Returns the remaining one of the servers 1, 2 and 3.
-fn other_follower(leader: u32, follower: u32) -> u32 {
+fn other_follower(leader: u64, follower: u64) -> u64 {
     1 + 2 + 3 - leader - follower
 }
 
@@ -38,12 +38,12 @@ fn broken_rule(act: impl FnOnce()) -> String {
     message.split(": ").nth(1).unwrap_or(&message).to_owned()
 }
 
-fn term(group: &TestGroup, id: u32) -> Term {
+fn term(group: &TestGroup, id: u64) -> Term {
     group.servers[&id].node().current_term()
 }
 
 /// Writes to the storage of a server, bypassing its node, and returns the rule that this breaks.
-fn forge(group: &mut TestGroup, id: u32, op: WriteOp) -> String {
+fn forge(group: &mut TestGroup, id: u64, op: WriteOp) -> String {
     broken_rule(|| {
         group.input(id, |server| {
             // The id is above all that the node has used. The tap sees the write even if the storage refuses it.
@@ -53,19 +53,19 @@ fn forge(group: &mut TestGroup, id: u32, op: WriteOp) -> String {
 }
 
 /// Returns an entry that continues the log of a server in its current term.
-fn entry(group: &TestGroup, id: u32, payload: Payload) -> Entry {
+fn entry(group: &TestGroup, id: u64, payload: Payload) -> Entry {
     let index = group.servers[&id].node().storage().last_index().next();
     Entry { index, term: term(group, id), payload }
 }
 
 /// Reports a forged message as sent, and returns the rule that it breaks.
-fn rule_broken_by(group: &mut TestGroup, from: u32, to: u32, term: Term, body: Body) -> &'static str {
+fn rule_broken_by(group: &mut TestGroup, from: u64, to: u64, term: Term, body: Body) -> &'static str {
     let message = Message::new(NodeId(from), NodeId(to), term, body);
     group.oracle.sent(&message).expect_err("no violation was reported").rule
 }
 
 /// Reports a forged reply as sent, and returns the rule that it breaks.
-fn rule_broken_by_reply(group: &mut TestGroup, id: u32, outcome: Outcome) -> &'static str {
+fn rule_broken_by_reply(group: &mut TestGroup, id: u64, outcome: Outcome) -> &'static str {
     let reply = Reply { request: RequestId(0), outcome };
     group.oracle.replied(NodeId(id), &reply).expect_err("no violation was reported").rule
 }
@@ -220,8 +220,8 @@ fn i9_a_committed_entry_is_removed() {
 
 #[test]
 fn i10_disjoint_quorums_and_two_uncommitted_changes() {
-    let configuration = |new: &[u32], old: &[u32]| {
-        let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+    let configuration = |new: &[u64], old: &[u64]| {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         Payload::Configuration(Configuration::joint(ids(new), ids(old), []).to_bytes().into())
     };
     let (mut group, _, follower) = settled();
@@ -293,7 +293,7 @@ fn i12_a_server_with_a_different_state_stops() {
         let altered = if leads { leader } else { follower };
         group.oracle.alter_state(NodeId(altered));
         (0..3).for_each(|_| group.settle());
-        let halted: Vec<u32> = (1..=3).filter(|id| group.servers[id].node().is_halted()).collect();
+        let halted: Vec<u64> = (1..=3).filter(|id| group.servers[id].node().is_halted()).collect();
         assert_eq!(halted, [altered]);
         group.crash(altered, 0);
         group.start(altered);

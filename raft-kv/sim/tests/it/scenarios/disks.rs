@@ -7,7 +7,7 @@ use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{FaultTarget, InjectedFault, RunPlan};
 use raft_kv_sim::{SimDisk, Time, kv_simulation, open_block_log};
 
-use super::{ObservedRun, halted, run, run_in, run_whatever_happens, server, started, world};
+use super::{ObservedRun, halted, number, run, run_in, run_whatever_happens, server, started, world};
 
 fn halts_and_comes_back(observed: &ObservedRun, id: NodeId, why: &str) {
     let halts = |what: &TraceEvent| matches!(what, TraceEvent::Halted { server, why: reason } if *server == id && reason.contains(why));
@@ -141,7 +141,7 @@ fn d6_a_write_without_free_space_stops_the_server_until_there_is_space() {
     // A follower would drop the commands. The leader resigns, and can't refuse the first entry of its successor.
     let leader = run(plan.clone()).leader_at(Time::secs(3));
     let observed =
-        run(plan.with(Time::secs(3), InjectedFault::FullDisk { target: server(leader.0), lasts: Time::secs(2) }));
+        run(plan.with(Time::secs(3), InjectedFault::FullDisk { target: server(number(leader)), lasts: Time::secs(2) }));
     halts_and_comes_back(&observed, leader, "no space left");
 }
 
@@ -169,7 +169,7 @@ fn d10_a_restored_server_waits_for_the_others_before_it_votes() {
 #[test]
 fn d8_a_server_with_lost_files_counts_as_a_new_one() {
     let leader = run(world(3)).leader_at(Time::secs(9));
-    let followers: Vec<u32> = (1..=3).filter(|id| NodeId(*id) != leader).collect();
+    let followers: Vec<u32> = (1..=3).filter(|id| NodeId::from(*id) != leader).collect();
     let lags = followers[0];
     let loses = followers[1];
     let dies = Time::millis(4_050);
@@ -177,18 +177,19 @@ fn d8_a_server_with_lost_files_counts_as_a_new_one() {
     let observed = run(world(3)
         .with(Time::millis(3_900), InjectedFault::Isolate { target: server(lags), lasts: Time::millis(400) })
         .with(Time::secs(4), InjectedFault::LostFiles { target: server(loses), down: Time::millis(100), torn: false })
-        .with(dies, InjectedFault::Crash { target: server(leader.0), down: comes_back - dies }));
+        .with(dies, InjectedFault::Crash { target: server(number(leader)), down: comes_back - dies }));
     let says =
         |text: String| move |what: &TraceEvent| matches!(what, TraceEvent::Fault { words } if words.starts_with(&text));
     assert_eq!(observed.when(says(format!("server {loses} has an empty disk"))), [Time::secs(4)]);
     let again = observed.when(says(format!("server {loses} is a member again")));
     assert_eq!(again.len(), 1);
     // Fault M10: until then, its votes and acknowledgements must not count.
-    let asked = observed.sent_to(NodeId(loses), "PreVote for");
+    let asked = observed.sent_to(loses.into(), "PreVote for");
     assert!(asked.iter().any(|(at, _)| *at > dies && *at < comes_back), "nobody requested the vote of the empty disk");
-    let leads = |(at, id, _): (Time, NodeId, _)| at > dies && (at < comes_back || (id.0 == loses && at < again[0]));
+    let leads =
+        |(at, id, _): (Time, NodeId, _)| at > dies && (at < comes_back || (id == loses.into() && at < again[0]));
     assert!(!observed.leaders().into_iter().any(leads), "a leader was elected with the vote of an empty disk");
-    assert!(observed.commits_after(NodeId(loses), again[0]).is_some(), "the new disk does not catch up");
+    assert!(observed.commits_after(loses.into(), again[0]).is_some(), "the new disk does not catch up");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{InjectedFault, RunPlan};
 use raft_kv_sim::{Time, kv_simulation};
 
-use super::{ObservedRun, run, server};
+use super::{ObservedRun, number, run, server};
 
 fn short() -> RunPlan {
     let mut plan = RunPlan::steady(17, 3);
@@ -52,7 +52,7 @@ fn n12_the_check_of_progress_fails_if_a_transport_neither_reports_parts_nor_has_
 fn s14_a_snapshot_crosses_a_narrow_link_once_while_writes_go_on() {
     let leader = run(short()).leader_at(Time::secs(5));
     let away = NodeId(leader.0 % 3 + 1);
-    let crash = InjectedFault::Crash { target: server(away.0), down: Time::secs(15) };
+    let crash = InjectedFault::Crash { target: server(number(away)), down: Time::secs(15) };
     let mut plan = RunPlan::steady(17, 3).with(Time::secs(6), crash);
     plan.shape.duration = Time::secs(50);
     let observed = run(plan);

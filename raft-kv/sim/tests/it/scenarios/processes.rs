@@ -6,7 +6,7 @@ use raft_kv_sim::Time;
 use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{FaultTarget, InjectedFault};
 
-use super::{run, run_whatever_happens, server, started, world};
+use super::{number, run, run_whatever_happens, server, started, world};
 
 #[test]
 fn p1_a_paused_leader_serves_no_stale_reads_when_it_continues() {
@@ -38,9 +38,9 @@ fn p1_a_paused_leader_serves_no_stale_reads_when_it_continues() {
 #[test]
 fn e4_a_long_log_with_a_low_term_wins_against_a_short_log_with_a_high_term() {
     let long = run(world(3)).leader_at(Time::secs(2));
-    let short = long.0 % 3 + 1;
+    let short = number(long) % 3 + 1;
     let isolate = |id| InjectedFault::Isolate { target: server(id), lasts: Time::secs(2) };
-    let plan = world(3).with(Time::secs(2), isolate(short)).with(Time::secs(4), isolate(long.0));
+    let plan = world(3).with(Time::secs(2), isolate(short)).with(Time::secs(4), isolate(number(long)));
     // The third server raises the term of the short log, and crashes before it can extend that log.
     let crashed = run(plan.clone()).succeeded(long, Time::secs(4)) + Time::micros(1);
     let observed = run(plan.with(crashed, InjectedFault::Crash { target: FaultTarget::Leader, down: Time::secs(5) }));
@@ -99,7 +99,7 @@ fn p3_a_follower_whose_clock_jumps_does_not_disturb_the_leader() {
     let leader = calm.leader_at(Time::secs(9));
     assert_eq!(calm.leaders().len(), 1, "the leader changes even without faults");
     for second in 2..9_u32 {
-        let follower = (1..=3).filter(|id| NodeId(*id) != leader).nth(second as usize % 2).unwrap();
+        let follower = (1..=3).filter(|id| NodeId::from(*id) != leader).nth(second as usize % 2).unwrap();
         let ticks = [15, 100, 1_000][second as usize % 3];
         plan = plan.with(Time::secs(second.into()), InjectedFault::Jump { target: server(follower), ticks });
     }
@@ -138,7 +138,7 @@ fn p3_fast_and_slow_clocks_do_not_disturb_the_leader() {
     let calm = run(plan.clone());
     let leader = calm.leader_at(Time::secs(9));
     assert_eq!(calm.leaders().len(), 1, "the leader changes even without faults");
-    let follower = (1..=3).find(|id| NodeId(*id) != leader).unwrap();
+    let follower = (1..=3).find(|id| NodeId::from(*id) != leader).unwrap();
     // The election timeout of the follower is now shorter than the heartbeat interval of the leader.
     let plan = plan
         .with(Time::secs(2), InjectedFault::Drift { target: server(follower), permille: 3_000, lasts: Time::secs(6) })

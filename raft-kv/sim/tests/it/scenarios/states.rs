@@ -5,7 +5,7 @@ use raft_kv_sim::Time;
 use raft_kv_sim::internals::TraceEvent;
 use raft_kv_sim::plan::{InjectedFault, RunPlan};
 
-use super::{ObservedRun, run, server, started, world};
+use super::{ObservedRun, number, run, server, started, world};
 
 fn altered(id: u32) -> (RunPlan, Time) {
     let mut plan = world(3);
@@ -37,12 +37,12 @@ fn only_this_server_stops(observed: &ObservedRun, id: NodeId, at: Time) {
 fn i12_a_follower_with_a_different_state_stops_and_recovers() {
     let follower = {
         let leader = run(world(3)).leader_at(Time::secs(3));
-        [1, 2, 3].into_iter().find(|id| NodeId(*id) != leader).unwrap()
+        [1, 2, 3].into_iter().find(|id| NodeId::from(*id) != leader).unwrap()
     };
     let (plan, at) = altered(follower);
     let observed = run(plan);
-    assert_ne!(observed.leader_at(at), NodeId(follower));
-    only_this_server_stops(&observed, NodeId(follower), at);
+    assert_ne!(observed.leader_at(at), follower.into());
+    only_this_server_stops(&observed, follower.into(), at);
     let leader = observed.leader_at(at);
     assert!(!observed.notices(leader, "StateDiffers").is_empty(), "the leader does not report the difference");
 }
@@ -50,7 +50,7 @@ fn i12_a_follower_with_a_different_state_stops_and_recovers() {
 #[test]
 fn i12_a_leader_with_a_different_state_stops_and_no_follower_does() {
     let leader = run(world(3)).leader_at(Time::secs(3));
-    let (plan, at) = altered(leader.0);
+    let (plan, at) = altered(number(leader));
     let observed = run(plan);
     assert_eq!(observed.leader_at(at), leader);
     only_this_server_stops(&observed, leader, at);

@@ -63,8 +63,10 @@ impl Handler {
         if status.leader != Some(status.id) {
             return Err(precondition("not leader"));
         }
-        let target = u32::try_from(request.target_id).map_err(|_| bad_transferee())?;
-        self.change(ClusterRequest::TransferLeadership { target: Some(NodeId(target)) }).await?;
+        if request.target_id == 0 {
+            return Err(bad_transferee());
+        }
+        self.change(ClusterRequest::TransferLeadership { target: Some(NodeId(request.target_id)) }).await?;
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
@@ -86,7 +88,7 @@ impl Handler {
     /// member that was just added through another server.
     async fn member(&self, id: u64) -> Result<MemberStatus, Status> {
         let (status, _) = self.own_status().await?;
-        status.members.into_iter().find(|member| u64::from(member.id.0) == id).ok_or_else(member_not_found)
+        status.members.into_iter().find(|member| member.id.0 == id).ok_or_else(member_not_found)
     }
 
     /// Submits a change of the cluster, and waits for its result.

@@ -73,13 +73,7 @@ impl ClusterView {
         // No name in this domain resolves (RFC 6761).
         let placeholder = || vec![peer_url.clone().unwrap_or_else(|| format!("{scheme}://{name}.invalid:2379"))];
         let client_urls = urls.unwrap_or_else(placeholder);
-        Member {
-            id: id.0.into(),
-            name,
-            peer_urls: Vec::from_iter(peer_url),
-            client_urls,
-            is_learner: is_learner(*role),
-        }
+        Member { id: id.0, name, peer_urls: Vec::from_iter(peer_url), client_urls, is_learner: is_learner(*role) }
     }
 
     /// Asks these members for their client URLs, unless the last answers are still fresh. Returns the known answers.

@@ -1,0 +1,206 @@
+//! A server may have an id above `u32::MAX`, unless release 0.4.0 could get to see it.
+
+use raft_core::config::MembershipChange;
+use raft_core::error::Refusal;
+use raft_core::replica::{ClusterRequest, Limits, Outcome};
+use raft_core::storage::{HardState, Incarnation, LineageId};
+use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Term};
+use raft_typed::{Application, Typed, codec, encode};
+use serde::{Deserialize, Serialize};
+
+use crate::support::servers::{Servers, add, address, empty_storage, transfer};
+use crate::support::sum::Sum;
+
+/// Its lower half is the id of server 1.
+const LARGE: u64 = (1 << 32) + 1;
+
+const REFUSED: Outcome = Outcome::Refused(Refusal::LargeId { id: NodeId(LARGE) });
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Counter<const VERSION: u32>(u64);
+
+impl<const VERSION: u32> Application for Counter<VERSION> {
+    type Command = u64;
+    type Reply = ();
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, amount: u64) {
+        self.0 += amount;
+    }
+    fn version_of(_: &u64) -> u32 {
+        1
+    }
+    fn migrate(&mut self, _version: u32) {}
+}
+
+type Counters<const VERSION: u32> = Servers<Typed<Counter<VERSION>>>;
+
+fn stopped<const VERSION: u32>() -> Counters<VERSION> {
+    Servers::stopped(|_| Typed::new(Counter::default()))
+}
+
+fn write<const VERSION: u32>(servers: &mut Counters<VERSION>, on: u64) {
+    let outcome = servers.write(on, &encode(&1_u64).unwrap());
+    assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
+}
+
+/// Restarts the servers from snapshots, so that their logs no longer show how the cluster began.
+fn compact_and_restart<const VERSION: u32>(servers: &mut Counters<VERSION>) {
+    servers.converge();
+    for id in 1..=3 {
+        servers[id].create_snapshot();
+        servers.run(5);
+        assert!(servers[id].status().first_index > LogIndex(2));
+        servers.restart(id);
+    }
+    servers.converge();
+}
+
+/// Three upgraded servers, whose cluster release 0.4.0 has founded. Version 1 is active.
+fn upgraded() -> Counters<2> {
+    let ids = [1, 2, 3].map(NodeId);
+    let record = |members: Configuration, id: NodeId| members.with_incarnation(id, Incarnation(id.0));
+    let members = ids.into_iter().fold(Configuration::new(ids), record);
+    let payloads = [Payload::Noop, Payload::Configuration(members.to_bytes().into())];
+    let entries: Vec<Entry> =
+        (1..).zip(payloads).map(|(index, payload)| Entry { index: LogIndex(index), term: Term(1), payload }).collect();
+    let hard_state = HardState { current_term: Term(1), lineage: LineageId(1), ..HardState::default() };
+
+    let configure = Box::new(|config: &mut Config, _: &mut Limits| {
+        config.initial_version = Some(1);
+        config.tail_entries = 0;
+    });
+    let mut servers = Servers { configure, counter: 10, ..stopped() };
+    for id in 1..=3 {
+        servers.start(id, Some(empty_storage(id).with_log(hard_state, entries.clone()).unwrap()), |_| ());
+    }
+    servers.converge();
+    write(&mut servers, 1);
+    servers
+}
+
+#[test]
+fn founders_with_large_ids_write_compact_and_grow() {
+    let ids = [1, LARGE, u64::MAX];
+    let list = move |config: &mut Config, _: &mut Limits| {
+        config.addresses = ids.into_iter().chain([config.id.0]).map(|id| (NodeId(id), address(id))).collect();
+        config.tail_entries = 0;
+    };
+    // This state machine doesn't record the new rules.
+    let mut servers = Servers { configure: Box::new(list), ..Servers::stopped(|_| Sum::default()) };
+    for (disk, id) in (100..).zip(ids) {
+        servers.start(id, Some(MemStorage::new(Configuration::new(ids.map(NodeId)), Incarnation(disk))), |_| ());
+    }
+    servers.converge();
+    for (sum, id) in (1..).zip(ids) {
+        assert_eq!(servers.increment(id, 1), sum);
+    }
+
+    let leader = servers.leader();
+    servers[leader].create_snapshot();
+    servers.join(2 << 32);
+    assert_eq!(servers.call(1, add(2 << 32)), Outcome::Done);
+    servers.converge();
+    assert_eq!(servers.increment(2 << 32, 1), 4);
+}
+
+#[test]
+fn a_new_cluster_with_small_ids_accepts_a_large_one_at_any_time() {
+    for has_history in [false, true] {
+        let configure = Box::new(|config: &mut Config, _: &mut Limits| config.tail_entries = 0);
+        let mut servers = Servers { configure, ..stopped::<1>() }.started();
+        if has_history {
+            write(&mut servers, 1);
+            compact_and_restart(&mut servers);
+        }
+        servers.join(LARGE);
+        assert_eq!(servers.call(2, add(LARGE)), Outcome::Done);
+        write(&mut servers, LARGE);
+    }
+}
+
+#[test]
+fn an_upgraded_cluster_refuses_a_large_id_until_it_activates_a_version() {
+    let mut servers = upgraded();
+    compact_and_restart(&mut servers);
+    servers.join(LARGE);
+
+    let voters = [1, 2, 3].map(NodeId).into();
+    let learners = vec![NodeId(LARGE)];
+    let set = ClusterRequest::SetMembers(MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() });
+    for change in [add(LARGE), ClusterRequest::AddLearner { id: NodeId(LARGE), address: address(LARGE) }, set] {
+        for on in 1..=3 {
+            assert_eq!(servers.call(on, change.clone()), REFUSED);
+        }
+    }
+    assert_eq!(servers.members(1), "1,2,3");
+
+    assert_eq!(servers.call(1, ClusterRequest::Activate { version: 2 }), Outcome::Done);
+    assert_eq!(servers.call(2, add(LARGE)), Outcome::Done);
+    write(&mut servers, LARGE);
+}
+
+#[test]
+fn a_server_with_a_large_id_can_ask_to_be_added() {
+    let mut servers = stopped::<1>().started();
+    servers.join(LARGE);
+    assert_eq!(servers.call(LARGE, add(LARGE)), Outcome::Done);
+
+    let mut servers = upgraded();
+    servers.join(LARGE);
+    assert_eq!(servers.call(LARGE, add(LARGE)), REFUSED);
+}
+
+#[test]
+fn an_upgraded_cluster_accepts_the_largest_32_bit_id() {
+    let mut servers = upgraded();
+    servers.join(u32::MAX.into());
+    assert_eq!(servers.call(1, add(u32::MAX.into())), Outcome::Done);
+}
+
+#[test]
+fn a_follower_sends_no_large_id_to_a_leader_that_was_rolled_back() {
+    let mut servers = upgraded();
+    servers.roll_back(3);
+    servers.converge();
+    assert_eq!(servers.call(1, transfer(Some(3))), Outcome::Done);
+    servers.run(30);
+
+    for change in [add(LARGE), ClusterRequest::Remove { id: NodeId(LARGE) }, transfer(Some(LARGE))] {
+        assert_eq!(servers.call(1, change), REFUSED);
+    }
+    assert!(servers.sent.iter().all(|message| !format!("{message:?}").contains(&LARGE.to_string())));
+}
+
+#[test]
+fn no_request_may_name_the_id_zero() {
+    let mut servers = Servers::new();
+    for change in [add(0), ClusterRequest::Remove { id: NodeId(0) }, transfer(Some(0))] {
+        assert_eq!(servers.call(2, change), Outcome::Refused(Refusal::ZeroId));
+    }
+}
+
+#[test]
+fn serde_encodes_a_32_bit_id_like_a_u32() {
+    for id in [1, u32::MAX] {
+        assert_eq!(codec::encode(&NodeId::from(id)), codec::encode(&id));
+        assert_eq!(encode(&NodeId::from(id)).unwrap(), encode(&id).unwrap());
+    }
+}
+
+#[test]
+fn serde_decodes_any_id_in_binary_and_text_formats() {
+    for id in [1, u32::MAX.into(), LARGE, u64::MAX].map(NodeId) {
+        let mut bytes = Vec::new();
+        id.encode_into(&mut bytes);
+        assert_eq!(codec::encode(&id), bytes);
+        assert_eq!(codec::decode(&codec::encode(&(id, 7_u8))), Ok((id, 7_u8)));
+        assert_eq!(raft_typed::decode::<NodeId>(&encode(&id).unwrap()).unwrap(), id);
+
+        let map = std::collections::BTreeMap::from([(id, id)]);
+        let json = serde_json::to_string(&map).unwrap();
+        assert_eq!(json, format!("{{\"{id}\":{id}}}"));
+        assert_eq!(serde_json::from_str(&json).ok(), Some(map));
+    }
+    assert!(codec::decode::<NodeId>(&codec::encode(&(0_u32, 5_u64))).is_err(), "a 32-bit id in the long form");
+}
