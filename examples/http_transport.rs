@@ -71,7 +71,7 @@ impl Application for Counter {
 #[derive(Parser)]
 struct Settings {
     /// This server's id
-    id: u32,
+    id: u64,
     /// Addresses of the initial members, which get the ids 1, 2, 3 and so on
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403")]
     peers: Vec<String>,
@@ -97,7 +97,7 @@ async fn main() -> ExitCode {
 async fn run(Settings { id, peers, address, certs, restore }: Settings) -> Result<(), Cause> {
     let tls = Tls::load(&certs, id).map_err(|error| format!("cannot load certificates from {certs:?}: {error}"))?;
     let peers = peers.iter().map(|address| address.trim()).filter(|address| !address.is_empty());
-    let mut options = RaftOptions::new(id, (1_u32..).zip(peers));
+    let mut options = RaftOptions::new(NodeId(id), (1_u32..).zip(peers));
     options.address = address;
     // With `join`, only `init` creates a cluster, so the same options also suit a server that is added later.
     options.join = true;
@@ -131,11 +131,11 @@ async fn execute(raft: &Raft<Counter>, line: &str) -> Result<String, Cause> {
             Ok(if is_new { "created the cluster" } else { "the cluster already exists" }.into())
         }
         ["add", id, address] => {
-            raft.add_member(id.parse::<u32>()?, address).await?;
+            raft.add_member(NodeId(id.parse()?), address).await?;
             Ok(format!("added server {id}"))
         }
         ["remove", id] => {
-            raft.remove_member(id.parse::<u32>()?).await?;
+            raft.remove_member(NodeId(id.parse()?)).await?;
             Ok(format!("removed server {id}"))
         }
         ["backup", file] => {
@@ -330,7 +330,7 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    pub(crate) fn load(dir: &Path, id: u32) -> Result<Self, Cause> {
+    pub(crate) fn load(dir: &Path, id: u64) -> Result<Self, Cause> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(dir.join("ca.pem"))?)?;
         let chain = vec![CertificateDer::from_pem_file(dir.join(format!("server-{id}.pem")))?];

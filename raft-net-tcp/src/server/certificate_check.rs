@@ -30,7 +30,7 @@ pub(super) fn install(host: &HostInbox, options: &TcpOptions, policy: &Handshake
     let cluster = policy.cluster;
     host.set_reconnect_check(move |inbox, stopped| {
         let options = inbox.options();
-        let client = options.id.0.into();
+        let client = options.id.0;
         // Anyone may cause these connections with a probe, so they must not use the few places of operators.
         let (tls, streams) = (tls.clone(), streams.clone());
         let identity = Identity { cluster, group: options.group, client, role: Role::Client, tls, streams };

@@ -257,7 +257,7 @@ impl GroupEndpoint {
 
     /// The identity with which this server connects to another one as an operator.
     fn own_identity(&self) -> Identity {
-        let client = self.policy.this.0.into();
+        let client = self.policy.this.0;
         let TcpOptions { tls, streams, .. } = self.tcp.options.clone();
         let group = self.inbox.options().group;
         Identity { cluster: self.policy.cluster, group, client, role: Role::Admin, tls, streams }
