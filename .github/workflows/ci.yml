@@ -19,7 +19,7 @@ jobs:
       matrix:
         parts: [lints scripts documentation licences, tests, simulation]
     runs-on: ubuntu-latest
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
@@ -33,7 +33,7 @@ jobs:
 
   semver:
     runs-on: ubuntu-latest
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
@@ -50,7 +50,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal --component clippy && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal --component clippy && rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo clippy --locked --features raftkv/etcd -- -D warnings
       - run: cargo test --locked --no-fail-fast
@@ -64,7 +64,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal --component clippy && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal --component clippy && rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
       - run: ulimit -n 10240 && cargo test-all --locked --no-fail-fast
@@ -77,7 +77,7 @@ jobs:
         parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment containers namespaces upgrade, features packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs, windows macos]
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some tests create network and mount namespaces.
       options: --privileged
     timeout-minutes: 180

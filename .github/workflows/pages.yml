@@ -14,7 +14,7 @@ concurrency: pages
 jobs:
   build:
     runs-on: ubuntu-latest
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4

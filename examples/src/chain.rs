@@ -124,7 +124,6 @@ enum ChainError {
 }
 
 /// Runs the command.
-#[must_use]
 pub fn main(args: &ChainArgs) -> ExitCode {
     let result = match &args.command {
         ChainCommand::Verify { path, .. } | ChainCommand::Export { path, .. }

@@ -43,7 +43,6 @@ struct CompletionsArgs {
 
 impl Program {
     /// Runs the command in the arguments of this process.
-    #[must_use]
     pub fn run(self) -> ExitCode {
         // These child processes are not subcommands, because the completion scripts would offer them even if they were hidden.
         let code = match std::env::args_os().nth(1) {

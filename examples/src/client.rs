@@ -112,7 +112,6 @@ fixLink <port>              restore a link that the same server cut
 print blockchain            show that server's blocks";
 
 /// Runs a client. Exits with the code of the first command that failed. `program` is its name in messages.
-#[must_use]
 pub fn main(program: &str, args: &ClientArgs) -> ExitCode {
     match run(program, args) {
         Ok(exit) => exit.into(),

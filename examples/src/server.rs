@@ -55,7 +55,6 @@ impl Server {
 }
 
 /// Runs a server until it receives SIGINT, SIGTERM or the command `exit`, or fails.
-#[must_use]
 pub fn main(args: &ServerArgs) -> ExitCode {
     let _flush_at_the_end = logging::start(args.log);
     match run(args) {

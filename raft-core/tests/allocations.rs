@@ -71,7 +71,8 @@ impl<S: Storage> StepObserver<S> for AllocationMeter {
         let span = operation.measure_thread();
         nodes[position].step_into(event, &mut self.actions);
         drop(span.iterations(1));
-        self.actions.drain(..).collect()
+        // Unlike `mem::take`, this keeps the capacity, so the next step allocates nothing.
+        self.actions.split_off(0)
     }
 }
 

@@ -81,7 +81,6 @@ impl LoadTarget for KvClient {
 }
 
 /// Exits with code 1 if any request failed.
-#[must_use]
 pub fn main(args: &BenchArgs) -> ExitCode {
     let exit = run(args).unwrap_or_else(|error| {
         print_error(&format!("client bench: {error}"));

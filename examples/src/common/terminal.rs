@@ -144,13 +144,11 @@ pub fn check_output(written: std::io::Result<()>) -> bool {
 }
 
 /// The exit code of a program: never a success if its output is incomplete (fault C5).
-#[must_use]
 pub fn exit_code(code: ExitCode) -> ExitCode {
     if IS_OUTPUT_INCOMPLETE.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }
 }
 
 /// Prints the error of a program, if there is one, and returns its exit code.
-#[must_use]
 pub fn finish(program: &str, result: Result<(), String>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
     print_error(&format!("{program}: {error}"));

@@ -61,7 +61,6 @@ pub(crate) const NOT_RUNNING: &str = "not running";
 pub const SERVE: &str = "--demo-server";
 
 /// Runs this process as a server. `arguments` are those after [`SERVE`].
-#[must_use]
 pub fn serve(arguments: impl Iterator<Item = String>) -> ExitCode {
     // A paused server would not notice the end of its input.
     system::resume_without_parent();

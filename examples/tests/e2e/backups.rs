@@ -135,7 +135,10 @@ fn root_gets_a_backup_without_a_leader_but_with_exit_code_5() {
     let save =
         |user: &[&str]| cluster.client(1, &[user, &["--timeout=2s", "backup", backup.to_str().unwrap()]].concat());
     let root = format!("--user=root:{PASSWORD}");
-    let saved = wait_for("a backup", || Some(save(&[&root])).filter(|_| backup.exists()));
+    let saved = wait_for("a backup", || {
+        let saved = save(&[&root]);
+        backup.exists().then_some(saved)
+    });
     saved.code(5).prints("may be old");
     let verified = verify(&backup).code(0).lines().remove(0);
     assert!(verified["may_be_old"] == true && verified["keys"] == 1, "{verified}");

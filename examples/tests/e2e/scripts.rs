@@ -35,7 +35,7 @@ fn the_examples_for_a_shell_and_python_are_real() {
 #[test]
 fn raw_keys_and_values_keep_all_their_bytes() {
     let cluster = Cluster::start(1);
-    std::fs::write(cluster.dir.path().join("file"), Vec::from_iter((0..=u8::MAX).chain([b'\n']))).unwrap();
+    std::fs::write(cluster.dir.path().join("file"), Vec::from_iter((0..=u8::MAX).chain(*b"\n"))).unwrap();
     shell(&cluster, r"client --raw put $'\xff' < file && client get $'\xff' --raw | cmp - file").code(0);
     for text in ["", "-h", "--", "--timeout", r#" "C:\new" "#, "KEY_DOES_NOT_EXIST"] {
         let line = format!("client --raw put '{text}' '{text}' --timeout 60 && client 1 --raw get '{text}'");

@@ -204,7 +204,7 @@ impl Lane {
 }
 
 /// The arrival times of up to three copies of a message, not sorted. Empty if the message is lost.
-pub type Arrivals = SmallVec<[Time; COPIES_MAX]>;
+pub type Arrivals = SmallVec<Time, COPIES_MAX>;
 
 /// The transport of one server.
 ///

@@ -85,9 +85,7 @@ pub fn rng(seed: u64, part: &str) -> Rng {
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
     let mut bytes = [0; 32];
-    for (chunk, word) in bytes.chunks_exact_mut(8).zip([seed, name, !seed, seed.rotate_left(32) ^ name]) {
-        chunk.copy_from_slice(&word.to_le_bytes());
-    }
+    bytes.copy_from_slice([seed, name, !seed, seed.rotate_left(32) ^ name].map(u64::to_le_bytes).as_flattened());
     Rng::from_seed(bytes)
 }
 

@@ -12,7 +12,7 @@ pub(super) struct BitSet {
 
 /// Most ranges fit into one word and need no allocation.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) struct BitRange(SmallVec<[u64; 1]>);
+pub(super) struct BitRange(SmallVec<u64, 1>);
 
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct SearchConfiguration<S> {
@@ -26,7 +26,7 @@ pub(super) struct SearchConfiguration<S> {
 ///
 /// Invariant: no set of a configuration contains another set of the same configuration.
 pub(super) struct VisitedConfigurations<S> {
-    entered: HashMap<SearchConfiguration<S>, SmallVec<[BitRange; 1]>>,
+    entered: HashMap<SearchConfiguration<S>, SmallVec<BitRange, 1>>,
 }
 
 impl BitSet {

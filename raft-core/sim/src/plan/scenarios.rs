@@ -123,7 +123,7 @@ fn target_is_removed(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Time, I
     let lasts = long_outage(election, rng);
     vec![
         (Time::ZERO, InjectedFault::Isolate { target: FaultTarget::Server(target), lasts }),
-        (Time::millis(1), members(Some(target).filter(|_| voters > 1))),
+        (Time::millis(1), members((voters > 1).then_some(target))),
         (Time::millis(1) + Time::micros(rng.random_range(1..=500)), InjectedFault::Transfer { to: target }),
         (lasts, members(None)),
     ]

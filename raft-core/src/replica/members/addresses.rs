@@ -120,8 +120,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.transport.flush();
         if self.may_have_other_peers() {
             self.set_peers(self.peers());
-            self.members.addresses.computed_from =
-                Some(self.peer_sources()).filter(|_| !self.node.may_greet_non_members());
+            self.members.addresses.computed_from = (!self.node.may_greet_non_members()).then(|| self.peer_sources());
         }
     }
 

@@ -1007,7 +1007,7 @@ fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
     let mut cluster = Cluster::with_config(3, |config| {
         config.election_timeout_ticks = 6;
         config.heartbeat_ticks = 1;
-        config.lease = Some(LeaderLease::new(2)).filter(|_| !seed.is_multiple_of(4));
+        config.lease = (!seed.is_multiple_of(4)).then(|| LeaderLease::new(2));
         config.seed = seed.wrapping_mul(31).wrapping_add(u64::from(config.id.0));
     });
     let mut random = seed;

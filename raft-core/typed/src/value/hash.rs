@@ -37,7 +37,7 @@ pub(crate) fn value_hash(value: &impl Serialize, order: Order) -> u64 {
 #[derive(Default)]
 struct ValueHasher {
     /// The containers around the next token, outermost first.
-    open: SmallVec<[OpenContainer; 8]>,
+    open: SmallVec<OpenContainer, 8>,
     /// The number of `Some`s around the next token.
     options: u64,
     /// The result. It is set when the outermost value is complete.

@@ -161,12 +161,12 @@ fn read_table(disk: &impl Disk, file: &str, len: u64) -> Result<Option<(Vec<Stor
 
     // The table stores only lengths: each chunk begins where the previous one ends.
     let mut offset = 0_u64;
-    let chunk = |entry: &[u8]| {
+    let chunk = |entry: &[u8; TABLE_ENTRY_LEN]| {
         let chunk = StoredChunk { offset, len: u32_at(entry, 0) as usize, crc: u32_at(entry, 4) };
         offset = chunk.end();
         chunk
     };
-    Ok(Some((table.chunks_exact(TABLE_ENTRY_LEN).map(chunk).collect(), table_at)))
+    Ok(Some((table.as_chunks().0.iter().map(chunk).collect(), table_at)))
 }
 
 /// Reads the little-endian number at offset `at`; 0 if `bytes` is too short.

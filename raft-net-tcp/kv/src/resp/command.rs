@@ -60,7 +60,7 @@ pub(super) type Translation = Result<RedisCommand, ErrorText>;
 pub(super) type ErrorText = Cow<'static, str>;
 
 /// A list that needs no allocation for one item. Most commands have one key.
-pub(super) type OneOrMore<T> = smallvec::SmallVec<[T; 1]>;
+pub(super) type OneOrMore<T> = smallvec::SmallVec<T, 1>;
 
 impl RedisCommand {
     /// Translates the words of a command. A mistake gives a command too, whose reply is the error.
@@ -143,7 +143,7 @@ pub(super) fn key_name(canonical: &[u8]) -> &[u8] {
 
 /// Returns the name of an option in lower case, for a `match`. It is cut to 16 bytes, which need no allocation. All
 /// options are shorter, so a word that was cut matches none.
-fn option(word: &[u8]) -> smallvec::SmallVec<[u8; 16]> {
+fn option(word: &[u8]) -> smallvec::SmallVec<u8, 16> {
     word.iter().take(16).map(u8::to_ascii_lowercase).collect()
 }
 

@@ -113,7 +113,7 @@ impl RespParser {
         &mut self,
         translate: impl Fn(Result<&[&[u8]], &SkippedCommand>) -> T,
     ) -> Result<Option<T>, ProtocolError> {
-        let translate_words = |words: SmallVec<[&[u8]; 4]>| {
+        let translate_words = |words: SmallVec<&[u8], 4>| {
             // Redis ignores empty commands, and so does this server.
             if words.is_empty() { None } else { Some(translate(Ok(&words))) }
         };

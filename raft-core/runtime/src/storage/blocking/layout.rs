@@ -220,7 +220,7 @@ impl Layout {
         let pages = bytes.chunks(PAGE_BYTES as usize).zip(first_page..);
         changes.extend(pages.map(|(page, number)| Key::Page(index, number).put(page.to_vec())));
 
-        let last_page = bytes.chunks_exact(PAGE_BYTES as usize).remainder().to_vec();
+        let last_page = bytes.as_chunks::<{ PAGE_BYTES as usize }>().1.to_vec();
         let snapshot = StoredSnapshot { meta, bytes: offset.saturating_add(data.len() as u64) };
         self.unfinished = Some(UnfinishedSnapshot { snapshot, last_page, is_complete: done });
         Ok(changes)
