@@ -112,8 +112,11 @@ impl ObservedServer {
         if let Some((from, last, is_greeting)) = foreign_input {
             // After any input, a server may apply entries that it already knew to be committed.
             let mut expected = NodeView { applied: now.applied, ..*before };
-            // A greeting may be the last one that the server's own campaign has waited for after its start.
-            if is_greeting && matches!(now.role, RoleName::PreCandidate | RoleName::Candidate) {
+            // A greeting may be the last one that the server's own campaign has waited for after its start. A candidate
+            // that can't store its vote halts as a follower.
+            let has_campaigned =
+                now.role == RoleName::PreCandidate || (now.term == before.term.next() && now.voted_for == Some(id));
+            if is_greeting && has_campaigned {
                 expected = NodeView { commit: before.commit, ..*now };
             }
             let is_unchanged = expected == *now && log.last() == last;
