@@ -20,7 +20,7 @@ use crate::types::error::{Fault, StartError, StorageError};
 /// |---|---|---|
 /// | damaged storage | repair it | reset the server: discard its log and rejoin the cluster |
 /// | the system lacks a resource, such as file descriptors | try again after a pause | the same |
-/// | the state machine has panicked | rebuild the state, with [`Config::panic`](crate::Config::panic) | the same |
+/// | the state machine has panicked | rebuild the state, up to the step that panicked | the same |
 /// | state differs from that of a majority | rebuild the state from the storage | reset the server |
 /// | the same in a database, which cannot be rebuilt | reset the server | the same |
 /// | the replay differs from the recorded past (fault A1) | nothing: the files stay for the previous release | |

@@ -13,8 +13,8 @@ use crate::types::{Incarnation, NodeId};
 
 /// Sends messages to other servers. Delivery is best effort, because Raft retries.
 ///
-/// Received messages go to [`Replica::receive`](crate::Replica::receive), or to [`Node::step`](crate::Node::step) in
-/// your own loop.
+/// Received messages go to a replica as an [`Input::Message`](crate::replica::Input::Message), or to
+/// [`Node::step`](crate::Node::step) in your own loop.
 ///
 /// # Contract
 ///
@@ -35,7 +35,7 @@ use crate::types::{Incarnation, NodeId};
 /// # Narrow links
 ///
 /// If a message may need longer than an election timeout, report its parts with
-/// [`Replica::receiving`](crate::Replica::receiving). Also let other messages overtake those that
+/// [`Input::Receiving`](crate::replica::Input::Receiving). Also let other messages overtake those that
 /// [carry data](Message::carries_data), so that reads and elections do not wait for them (fault N12).
 pub trait Transport {
     /// Sends `message` to the server `message.to`, or drops it.

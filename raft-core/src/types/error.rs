@@ -326,7 +326,7 @@ pub enum Obstacle {
     /// The leader has begun the change, but would refuse it now.
     #[error(transparent)]
     Other(Refusal),
-    /// The result of a [dry run](crate::Replica::dry_run) that has not succeeded. The cluster is unchanged.
+    /// The result of a [dry run](crate::replica::Operation::DryRun) that has not succeeded. The cluster is unchanged.
     #[error("the dry run of version {version} has not passed, so nothing was changed: {reason}")]
     DryRun { version: u32, reason: String },
     #[error("version {version} is active, but server {id} is still migrating: repeat the call to wait for it")]

@@ -122,7 +122,7 @@ pub enum Event {
     /// This neither restores a state nor skips an entry. [`Action::Apply`] still covers all entries after the snapshot:
     /// see [`Node::new`](crate::Node::new).
     AppliedBeforeRestart(LogIndex, Term),
-    /// One call of [`Replica::init`](crate::Replica::init), with its members.
+    /// One request to found a cluster, with its members.
     #[doc(hidden)]
     Init(Option<Box<Configuration>>),
     /// The caller has made promises for the absent servers of a [stalled founding](crate::Node::stalled_founding), and

@@ -205,7 +205,7 @@ pub enum Notice {
         /// The version.
         version: u32,
     },
-    /// A [dry run](crate::Replica::dry_run) has failed on this server.
+    /// A [dry run](crate::replica::Operation::DryRun) has failed on this server.
     DryRunFailed {
         /// The version that was to be activated.
         version: u32,

@@ -15,7 +15,7 @@ use crate::time::{Rng, Time, between, chance};
 pub struct Hosting {
     /// The number of groups, with the ids from 0 on.
     pub groups: u32,
-    /// The wait for [`raft_core::Replica::prefer_as_leader`] of server 1 in group 0, of server 2 in group 1, and so on.
+    /// The wait in [`raft_core::replica::Input::Prefer`] of server 1 in group 0, of server 2 in group 1, and so on.
     pub preferred_after_ticks: Option<u32>,
 }
 

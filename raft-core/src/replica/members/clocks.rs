@@ -9,7 +9,7 @@
 //! exactly its own, however slow the network is. The ranges are relative to the monotonic clock, so they stay valid
 //! when this server's wall clock jumps.
 //!
-//! A message may arrive long after the last [`set_time`](Replica::set_time), so it's queued until the next poll, which
+//! A message may arrive long after the replica last learned the time, so it's queued until the next poll, which
 //! has the current time.
 
 use alloc::collections::BTreeMap;

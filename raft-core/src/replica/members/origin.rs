@@ -36,7 +36,7 @@ pub(super) struct OpenRequest {
 /// The receiver of a request's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// A caller of `Replica::request`.
+    /// A caller that has asked for an `Operation::Change`.
     Caller(RequestId),
     /// This server, which asks for its vote at the end of a rejoin (`protocol_28.rs`).
     Rejoin,

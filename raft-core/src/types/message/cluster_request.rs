@@ -23,7 +23,8 @@ use crate::types::quorum::Configuration;
 use crate::types::version::Versions;
 use crate::types::{Digest, Incarnation, LogIndex, NodeId, Term};
 
-/// A change of the members, the leader or the version: see [`Replica::request`](crate::Replica::request).
+/// A change of the members, the leader or the version: see
+/// [`Operation::Change`](crate::replica::Operation::Change).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ClusterRequest {
@@ -60,7 +61,8 @@ pub enum ClusterRequest {
         target: Option<NodeId>,
     },
     /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it and
-    /// have the same state. This cannot be undone, so make a [dry run](crate::Replica::dry_run) first.
+    /// have the same state. This cannot be undone, so make a [dry run](crate::replica::Operation::DryRun)
+    /// first.
     Activate {
         /// The version.
         version: u32,
