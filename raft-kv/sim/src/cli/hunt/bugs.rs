@@ -863,9 +863,16 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .in_file("raft-core/src/replica/apply/dry_run.rs")
             .replace("requests.into_iter().for_each(|request| self.read(request));", ""),
         SeededBug::new("DeferredSnapshotForgotten", "I30")
-            .effect("A snapshot that is requested while the state machine is busy never begins.")
+            .effect("A snapshot that can't begin when it's requested never begins.")
             .in_file("raft-core/src/replica/snapshot.rs")
-            .replace("self.is_snapshot_requested = true;", ""),
+            .replace("self.is_snapshot_requested = true;", "")
+            // A waiting caller would otherwise ask again at each tick.
+            .in_file("raft-core/src/replica/callers.rs")
+            .replace("if needs_snapshot {", "if needs_snapshot && false {")
+            .replace(
+                "self.wait_for(caller, Condition::Snapshot(self.node.last_applied())),",
+                "{ self.create_snapshot(); self.wait_for(caller, Condition::Snapshot(self.node.last_applied())) }",
+            ),
         SeededBug::new("CancelDropsChange", "I30")
             .effect("A membership request gets no reply when its caller cancels it.")
             .in_file("raft-core/src/replica/members.rs")
