@@ -44,7 +44,8 @@ async function committedModule() {
   const script = read('docs/lesson/module.js');
   assert(Buffer.byteLength(script) <= 500_000, `${Buffer.byteLength(script)} bytes`);
   const bytes = inflateSync(Buffer.from(await page.evaluate('PACKED_MODULE'), 'base64')).toString('latin1');
-  assert.equal(bytes.match(/\/(home|root|Users|tmp|work|registry)\/[ -~]*/g), null);
+  // The standard library's own dependencies are under /cargo/registry/HASH on every machine.
+  assert.equal(bytes.match(/\/(home|root|Users|tmp|work|registry\/src)\/[ -~]*/g), null);
 
   const sources = readdirSync(new URL('raft-core/script/src', ROOT), { recursive: true }).filter(name => name.endsWith('.rs')).sort();
   const code = sources.map(name => read(`raft-core/script/src/${name}`)).join('') + read('raft-core/script/wasm/lib.rs');
