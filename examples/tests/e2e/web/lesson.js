@@ -45,7 +45,7 @@ async function committedModule() {
   assert(Buffer.byteLength(script) <= 500_000, `${Buffer.byteLength(script)} bytes`);
   const bytes = inflateSync(Buffer.from(await page.evaluate('PACKED_MODULE'), 'base64')).toString('latin1');
   // The standard library's own dependencies are under /cargo/registry/HASH on every machine.
-  assert.equal(bytes.match(/\/(home|root|Users|tmp|work|registry\/src)\/[ -~]*/g), null);
+  assert.equal(bytes.match(/\/(home|root|Users|tmp|work|registry(?!\/[0-9a-f]{16}\/))\/[ -~]*/g), null);
 
   const sources = readdirSync(new URL('raft-core/script/src', ROOT), { recursive: true }).filter(name => name.endsWith('.rs')).sort();
   const code = sources.map(name => read(`raft-core/script/src/${name}`)).join('') + read('raft-core/script/wasm/lib.rs');
