@@ -135,7 +135,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.reply(request, outcome);
         } else if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
-        } else if change.ids().contains(&NodeId(0)) {
+        } else if change.ids().contains(&NodeId(0)) && !self.node.configuration().is_member(NodeId(0)) {
+            // Release 0.4.0 may have added such a member, and it must be possible to remove it.
             self.reply(request, Outcome::Refused(Refusal::ZeroId));
         } else if self.members.requests.len() >= REQUESTS_MAX {
             self.reply(request, Outcome::Refused(Refusal::Overloaded));

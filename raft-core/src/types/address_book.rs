@@ -24,6 +24,7 @@ use core::fmt;
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::types::id_encoding::list::{self, ListedId};
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId};
 
@@ -168,14 +169,15 @@ impl AddressBook {
     ///
     /// | bytes | content |
     /// |---|---|
-    /// | 4 or 12 | its id (`id_encoding.rs`) |
+    /// | 4 or 12 | its id (`id_encoding/list.rs`) |
     /// | 8 | `since` |
     /// | 1 | `is_member` |
     /// | 8 | the log entry of the chosen address; all bits are set if it is from the list |
     /// | 4 + length, twice | the listed and the chosen address, each after its length |
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::new();
-        for (id, BookEntry { listed, chosen, since, is_member }) in &self.0 {
+        let entries = list::stored(self.0.iter().map(|(id, entry)| (*id, entry)));
+        for (id, BookEntry { listed, chosen, since, is_member }) in entries {
             let added_at = if let AddressSource::Log(index) = chosen.source { index.0 } else { u64::MAX };
             id.encode_into(&mut bytes);
             bytes.put_u64_le(since.0);
@@ -190,9 +192,9 @@ impl AddressBook {
     }
 
     fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
-        let mut book = Self::default();
+        let mut entries = Vec::new();
         while !bytes.is_empty() {
-            let id = NodeId::decode(&mut bytes)?;
+            let id = ListedId::decode(entries.len(), &mut bytes)?;
             let since = LogIndex(bytes.try_get_u64_le().ok()?);
             let is_member = bytes.try_get_u8().ok()? != 0;
             let source = match bytes.try_get_u64_le().ok()? {
@@ -201,9 +203,9 @@ impl AddressBook {
             };
             let listed = take_text(&mut bytes)?;
             let chosen = PeerAddress { address: take_text(&mut bytes)?, source };
-            book.0.insert(id, BookEntry { listed, chosen, since, is_member });
+            entries.push((id, BookEntry { listed, chosen, since, is_member }));
         }
-        Some(book)
+        Some(Self(list::without_placeholder(entries, |(id, _)| *id).into_iter().collect()))
     }
 }
 
@@ -285,6 +287,15 @@ mod tests {
     fn m11_a_server_does_not_dial_an_address_that_only_an_earlier_list_had() {
         let initial = Configuration::new([NodeId(1), PEER]);
         assert_eq!(in_use(&restart(&dated(), &[(1, "copy")], &initial), &initial), None);
+    }
+
+    #[test]
+    fn a_book_keeps_the_id_zero_and_large_ids() {
+        for listed in [&[(0, "A"), (3, "B")][..], &[(1 << 32, "A")], &[(0, "A"), (u64::MAX, "B")]] {
+            let book = restart(&AddressBook::default(), listed, &Configuration::new([]));
+            assert_eq!(book.ids().count(), listed.len());
+            assert_eq!(AddressBook::from_bytes(&book.to_bytes()), Some(book));
+        }
     }
 
     #[test]

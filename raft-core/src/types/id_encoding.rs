@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Some formats store four zeros where they have no id, such as a vote that wasn't cast. They must rule that out before
-//! they decode an id.
+//! they decode an id. Sorted lists of servers have a rule of their own for that (`list.rs`).
 
 use core::fmt;
 
@@ -19,6 +19,8 @@ use serde::ser::SerializeTupleStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::types::NodeId;
+
+pub(crate) mod list;
 
 impl NodeId {
     /// The number of bytes by which the long form exceeds the short one.

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 
 use bytes::Buf;
 
+use crate::types::id_encoding::list::{self, ListedId};
 use crate::types::quorum::{Configuration, Member};
 use crate::types::{Incarnation, LineageId, LogIndex, NodeId, mix};
 
@@ -109,6 +110,7 @@ impl Configuration {
     }
 
     /// Encodes the configuration. All numbers are little-endian. An id is a `u32`, or else a zero `u32` and a `u64`.
+    /// A list that contains such a large id begins with a copy of its first entry under the `u32` 0.
     ///
     /// ```text
     /// 3 lists (voters, outgoing voters, learners):  count u32, then ids
@@ -122,13 +124,15 @@ impl Configuration {
         let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes();
         let mut bytes = Vec::new();
         for ids in [&self.voters, &self.voters_outgoing, &self.learners] {
+            let ids = list::stored(ids.iter().map(|id| (*id, ())));
             bytes.extend(count(ids.len()));
-            ids.iter().for_each(|id| id.encode_into(&mut bytes));
+            ids.iter().for_each(|(id, ())| id.encode_into(&mut bytes));
         }
-        if !self.details.is_empty() {
-            bytes.extend(count(self.details.len()));
+        let details = list::stored(self.details.iter().map(|(id, member)| (*id, member)));
+        if !details.is_empty() {
+            bytes.extend(count(details.len()));
         }
-        for (id, member) in &self.details {
+        for (id, member) in details {
             id.encode_into(&mut bytes);
             bytes.extend(member.incarnation.0.to_le_bytes());
             bytes.extend(member.added_at.0.to_le_bytes());
@@ -146,21 +150,26 @@ impl Configuration {
         let mut ids = || {
             let count = rest.try_get_u32_le().ok()?;
             // A wrong count ends with an error, before it can allocate memory.
-            (0..count).map(|_| NodeId::decode(&mut rest)).collect::<Option<Vec<_>>>()
+            let ids = (0..count as usize).map(|at| ListedId::decode(at, &mut rest)).collect::<Option<_>>()?;
+            Some(list::without_placeholder(ids, |id| *id))
         };
         let mut configuration = Self::joint(ids()?, ids()?, ids()?);
 
         // The count is left out if no member has details.
         let detailed_members = if rest.is_empty() { 0 } else { rest.try_get_u32_le().ok()? };
-        for _ in 0..detailed_members {
-            let id = NodeId::decode(&mut rest)?;
+        let mut details = Vec::new();
+        for at in 0..detailed_members as usize {
+            let id = ListedId::decode(at, &mut rest)?;
             let incarnation = Incarnation(rest.try_get_u64_le().ok()?);
             let added_at = LogIndex(rest.try_get_u64_le().ok()?);
             let length = usize::try_from(rest.try_get_u32_le().ok()?).ok()?;
             let (address, after) = rest.split_at_checked(length)?;
             let address = String::from(core::str::from_utf8(address).ok()?);
-            configuration.edit(id, |member| *member = Member { incarnation, address, added_at });
+            details.push((id, Member { incarnation, address, added_at }));
             rest = after;
+        }
+        for (id, details) in list::without_placeholder(details, |(id, _)| *id) {
+            configuration.edit(id, |member| *member = details);
         }
 
         if configuration.voters.is_empty() {

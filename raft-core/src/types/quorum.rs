@@ -12,18 +12,23 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::id_encoding::list;
 use crate::types::{Incarnation, LogIndex, NodeId};
 
 /// The members of the cluster. All lists are sorted and without duplicates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
     /// The voters; in a joint configuration, those after the change.
+    #[serde(with = "list::ids")]
     pub(crate) voters: Vec<NodeId>,
     /// The voters before the change. Empty unless the configuration is joint.
+    #[serde(with = "list::ids")]
     pub(crate) voters_outgoing: Vec<NodeId>,
     /// The members that receive the log, but do not vote.
+    #[serde(with = "list::ids")]
     pub(crate) learners: Vec<NodeId>,
     /// The address and the disk of each member for which one of them is recorded.
+    #[serde(with = "list::pairs")]
     pub(crate) details: Vec<(NodeId, Member)>,
 }
 

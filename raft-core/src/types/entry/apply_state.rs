@@ -183,7 +183,8 @@ impl ApplyState {
     /// | 8 | only during a dispute: the index of the disputed entry |
     ///
     /// An *origin* is a server that is or was a member. The origins are sorted by id. An id above `u32::MAX` takes
-    /// 12 bytes: four zeros, and then the id.
+    /// 12 bytes: four zeros, and then the id. If there is one, a copy of the first origin with the 4-byte id 0 comes
+    /// before all others.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.version.to_le_bytes().to_vec();

@@ -23,12 +23,13 @@ use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
 use crate::types::entry::batch::BatchHeader;
+use crate::types::id_encoding::list::{self, ListedId};
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId};
 
 /// The last applied batch of each server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origins(BTreeMap<NodeId, OriginState>);
+pub(crate) struct Origins(#[serde(with = "list::map")] BTreeMap<NodeId, OriginState>);
 
 /// The latest start of a server that is or was a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +103,7 @@ impl Origins {
     /// Appends all origins by ascending id, little-endian. There is no count, so only something shorter than an
     /// origin may follow.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
-        for (origin, origin_state) in &self.0 {
+        for (origin, origin_state) in list::stored(self.0.iter().map(|(id, state)| (*id, state))) {
             origin.encode_into(bytes);
             bytes.extend(origin_state.boot_id.to_le_bytes());
             bytes.extend(origin_state.opened.0.to_le_bytes());
@@ -113,13 +114,13 @@ impl Origins {
     /// Takes the result of [`encode_into`](Self::encode_into) from the front of `bytes`, and leaves a rest that is too
     /// short for an origin.
     pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
-        let mut origins = Self::new();
+        let mut origins = Vec::new();
         while bytes.len() >= Self::ORIGIN_BYTES_MIN {
-            let origin = NodeId::decode(bytes)?;
+            let origin = ListedId::decode(origins.len(), bytes)?;
             let mut field = || bytes.try_get_u64_le().ok();
-            origins.0.insert(origin, OriginState { boot_id: field()?, opened: LogIndex(field()?), last: field()? });
+            origins.push((origin, OriginState { boot_id: field()?, opened: LogIndex(field()?), last: field()? }));
         }
-        Some(origins)
+        Some(Self(list::without_placeholder(origins, |(id, _)| *id).into_iter().collect()))
     }
 }
 

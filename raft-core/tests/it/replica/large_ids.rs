@@ -2,7 +2,7 @@
 
 use raft_core::config::MembershipChange;
 use raft_core::error::Refusal;
-use raft_core::replica::{ClusterRequest, Limits, Outcome};
+use raft_core::replica::{ApplyState, ClusterRequest, Limits, Outcome};
 use raft_core::storage::{HardState, Incarnation, LineageId};
 use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Term};
 use raft_typed::{Application, Typed, codec, encode};
@@ -203,4 +203,44 @@ fn serde_decodes_any_id_in_binary_and_text_formats() {
         assert_eq!(serde_json::from_str(&json).ok(), Some(map));
     }
     assert!(codec::decode::<NodeId>(&codec::encode(&(0_u32, 5_u64))).is_err(), "a 32-bit id in the long form");
+}
+
+/// Returns the state after a configuration, in which each member is an origin.
+fn state_with(members: &Configuration) -> ApplyState {
+    let mut state = ApplyState::default();
+    state.admit(&Entry {
+        index: LogIndex(1),
+        term: Term(1),
+        payload: Payload::Configuration(members.to_bytes().into()),
+    });
+    state
+}
+
+#[test]
+fn a_member_that_release_0_4_has_added_with_the_id_zero_keeps_its_bytes() {
+    let members = Configuration::joint([NodeId(1)], [], [0, 7].map(NodeId)).with_address(NodeId(0), "a");
+    let words = [1_u32, 1, 0, 2, 0, 7, 1, 0, 0, 0, 0, 0, 1].map(u32::to_le_bytes);
+    assert_eq!(members.to_bytes(), [words.as_flattened(), b"a"].concat());
+    let fields = (vec![1_u32], vec![0_u32; 0], vec![0_u32, 7], vec![(0_u32, (0_u64, "a", 0_u64))]);
+    assert_eq!(codec::encode(&members), codec::encode(&fields));
+
+    let origins = [0_u32, 1, 7].map(|id| [&id.to_le_bytes()[..], &[0; 24]].concat()).concat();
+    assert_eq!(state_with(&members).to_bytes(), [&[0; 28][..], &origins].concat());
+    assert!(codec::encode(&state_with(&members)).windows(origins.len()).any(|bytes| bytes == origins));
+}
+
+#[test]
+fn stored_lists_keep_the_id_zero_and_large_ids_apart() {
+    for learners in [&[0][..], &[0, 7], &[1 << 32], &[0, 1 << 32], &[0, 7, LARGE, u64::MAX]] {
+        let ids = || learners.iter().copied().map(NodeId);
+        let members =
+            ids().fold(Configuration::joint([NodeId(1)], [], ids()), |it, id| it.with_address(id, id.to_string()));
+        assert_eq!(Configuration::from_bytes(&members.to_bytes()).as_ref(), Some(&members));
+        let state = state_with(&members);
+        assert_eq!(ApplyState::from_bytes(&state.to_bytes()).as_ref(), Some(&state));
+
+        let both = (members, state);
+        assert_eq!(codec::decode(&codec::encode(&both)).as_ref(), Ok(&both));
+        assert_eq!(serde_json::from_str(&serde_json::to_string(&both).unwrap()).ok(), Some(both));
+    }
 }

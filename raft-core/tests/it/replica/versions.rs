@@ -191,7 +191,7 @@ fn v2_late_messages_from_before_a_rollback_allow_no_activation() {
     servers.run(30);
     let leader = servers.leader();
     let member = leader % 3 + 1;
-    let mut reports = servers.sent.iter().filter(|it| it.from == NodeId::from(member) && it.to == NodeId::from(leader));
+    let mut reports = servers.sent.iter().filter(|it| it.from == NodeId(member) && it.to == NodeId(leader));
     let late = reports.rfind(|it| matches!(it.body, Body::Cluster(_))).unwrap().clone();
     servers.machine = Box::new(|_| release(1, 1));
     servers.restart(member);
