@@ -81,8 +81,9 @@ impl Streams {
     ///
     /// * **Give each stream a new connection, and resolve the address again.** A pooled connection may lead to a machine
     ///   that no longer has the address, and heartbeats would wait behind the data of other streams.
-    /// * **Only return [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) if the connection was refused.** A restore
-    ///   takes that error as proof that the server is stopped.
+    /// * **Only return [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) if the server's own machine has refused
+    ///   the connection**, at every address of its name. A proxy's refusal doesn't count. A restore takes that error as
+    ///   proof that the server is stopped.
     /// * **Don't block.** It runs on the server's own threads, each of which has a Tokio runtime.
     ///
     /// It needs no timeout and no retries. Dropping a stream must close it.

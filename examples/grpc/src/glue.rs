@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::iter::successors;
+use std::net::SocketAddr;
 use std::pin::Pin;
 
 use raft_net_tcp::port::CertificateOwner;
@@ -30,7 +31,7 @@ pub fn streams(tls: ClientTlsConfig) -> Streams {
         async move {
             // Each stream gets a channel, and therefore a connection, of its own.
             let endpoint = Endpoint::from_shared(format!("https://{address}")).and_then(|it| it.tls_config(tls));
-            let channel = endpoint.map_err(io_error)?.connect().await.map_err(io_error)?;
+            let channel = endpoint.map_err(io_error)?.connect().await.map_err(|error| dial_error(&address, error))?;
             let (writer, outgoing) = outgoing();
             let response = RaftClient::new(channel).open(outgoing).await.map_err(io_error)?;
             Ok((stream(response.into_inner(), writer), other_side))
@@ -71,7 +72,14 @@ fn stream(incoming: Streaming<Chunk>, writer: DuplexStream) -> impl AsyncRead + 
     join(StreamReader::new(incoming.map(|chunk| chunk.map(|it| it.data).map_err(io_error))), writer)
 }
 
-/// Keeps the kind of the underlying error, because Raft has to recognize a refused connection.
+/// Tells Raft that the server is stopped if its connection was refused. A host name may have several addresses, and
+/// tonic only reports the error of one, so that proves nothing.
+fn dial_error(address: &str, error: tonic::transport::Error) -> io::Error {
+    let error = io_error(error);
+    if address.parse::<SocketAddr>().is_ok() { error } else { io::Error::other(error) }
+}
+
+/// Returns an error with the kind and the text of the underlying one.
 fn io_error(error: impl Error + 'static) -> io::Error {
     let causes = || successors(Some(&error as &dyn Error), |&cause| cause.source());
     let kind = causes().find_map(|cause| cause.downcast_ref()).map_or(io::ErrorKind::Other, io::Error::kind);

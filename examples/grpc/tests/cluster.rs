@@ -28,7 +28,8 @@ impl Cluster {
         let ports = ids.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
         let servers = ids.into_iter().zip(ports.iter().map(|port| port.local_addr().unwrap().to_string())).collect();
         let dir = tempfile::tempdir().unwrap();
-        let names = ids.map(|id| format!("server-{id}")).into_iter().chain(["operator", "client-1", "guest"].map(Into::into));
+        let names =
+            ids.map(|id| format!("server-{id}")).into_iter().chain(["operator", "client-1", "guest"].map(Into::into));
         create_certificates(&dir.path().join("certs"), names);
         Self { dir, servers, running: BTreeMap::new() }
     }
@@ -159,9 +160,12 @@ async fn strangers_are_refused_and_a_client_is_no_operator() {
     create_certificates(&foreign, ["operator".into()]);
     fs::copy(cluster.dir.path().join("certs/ca.pem"), foreign.join("ca.pem")).unwrap();
 
-    for (certs, name, is_admitted) in
-        [("foreign", "operator", false), ("certs", "guest", false), ("certs", "client-1", false), ("certs", "operator", true)]
-    {
+    for (certs, name, is_admitted) in [
+        ("foreign", "operator", false),
+        ("certs", "guest", false),
+        ("certs", "client-1", false),
+        ("certs", "operator", true),
+    ] {
         let status = cluster.client(3, certs, name).operator().status(NodeId(cluster.servers[3].0)).await;
         assert_eq!(status.is_ok(), is_admitted, "{certs}/{name}: {status:?}");
     }

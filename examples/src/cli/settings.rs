@@ -12,7 +12,8 @@ use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser as 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _};
-use toml::{Table, Value};
+use toml::Value;
+use toml::de::{DeTable, DeValue};
 
 use super::environment::is_from_kubernetes;
 use super::{etcd_options, innermost};
@@ -92,14 +93,13 @@ fn names_local_cluster(matches: &ArgMatches) -> bool {
 
 /// Settings from a file become the defaults of the options. A client skips those that only a server has.
 fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
-    let settings: Table = std::fs::read_to_string(file)
-        .map_err(|error| error.to_string())?
-        .parse()
-        .map_err(|error: toml::de::Error| error.to_string())?;
+    let source = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
+    // Unlike a `Table`, this takes a server id from 2⁶³ up.
+    let settings = DeTable::parse(&source).map_err(|error| error.to_string())?.into_inner();
     let server = ServerArgs::command();
     let mut ids = BTreeSet::new();
     for (name, value) in settings {
-        let id = name.replace('-', "_");
+        let id = name.get_ref().replace('-', "_");
         if !ids.insert(id.clone()) {
             return Err(format!("{name} is set twice, in different spellings"));
         }
@@ -112,15 +112,15 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
             continue;
         }
         let is_list = |arg: &Arg| arg.get_id() == id.as_str() && matches!(arg.get_action(), ArgAction::Append);
-        let values = match value {
-            Value::Table(_) => return Err(format!("the file has no sections: remove [{name}]")),
+        let values = match value.into_inner() {
+            DeValue::Table(_) => return Err(format!("the file has no sections: remove [{name}]")),
             // TOML would turn 1.10 into 1.1.
-            Value::Float(_) => return Err(format!("{name} needs a whole number, or text in quotes")),
-            Value::Array(values) if values.is_empty() => return Err(format!("the list for {name} is empty")),
-            Value::Array(values) if values.len() > 1 && !server.get_arguments().any(is_list) => {
+            DeValue::Float(_) => return Err(format!("{name} needs a whole number, or text in quotes")),
+            DeValue::Array(values) if values.is_empty() => return Err(format!("the list for {name} is empty")),
+            DeValue::Array(values) if values.len() > 1 && !server.get_arguments().any(is_list) => {
                 return Err(format!("{name} takes one value, not a list"));
             }
-            Value::Array(values) => values.iter().map(text).collect(),
+            DeValue::Array(values) => values.iter().map(|value| text(value.get_ref())).collect(),
             value => vec![text(&value)],
         };
         command = command.mut_arg(id, |arg| arg.required(false).default_values(values).hide_default_value(false));
@@ -128,8 +128,17 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
     Ok(command)
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+/// Returns a value as it would be typed on the command line.
+fn text(value: &DeValue<'_>) -> String {
+    match value {
+        DeValue::String(text) => text.to_string(),
+        DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
+            .map_or_else(|_| number.to_string(), |number| number.to_string()),
+        DeValue::Float(number) => number.to_string(),
+        DeValue::Boolean(flag) => flag.to_string(),
+        DeValue::Datetime(time) => time.to_string(),
+        DeValue::Array(_) | DeValue::Table(_) => value.type_str().into(),
+    }
 }
 
 /// One line per option, which can be used in a file.

@@ -18,7 +18,7 @@ use crate::common::values::{List, list};
 )]
 #[command(after_long_help = "Every option has an environment variable. For example, RAFT_DATA_DIR sets --data-dir.")]
 pub struct ServerArgs {
-    /// This server's id: 1 to N, or any id in --peers. A server that you add later needs a new id and --join
+    /// This server's id: 1 to N, or any id in --peers. A later server needs a new id and --join
     pub(crate) id: u64,
     /// Read options from a TOML file
     ///

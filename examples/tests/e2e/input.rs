@@ -72,6 +72,12 @@ fn printed_options_can_be_read_back() {
 }
 
 #[test]
+fn a_file_of_options_may_have_the_largest_id() {
+    let line = "echo 'id = 18_446_744_073_709_551_615' > a.toml; server --config a.toml --print-config";
+    shell(&Cluster::new(1), line).code(0).prints("id = \"18446744073709551615\"  # file");
+}
+
+#[test]
 fn nothing_else_becomes_part_of_a_password_or_file_name() {
     let cluster = Cluster::start(1);
     for (line, cause) in [

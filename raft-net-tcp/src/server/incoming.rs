@@ -3,6 +3,7 @@
 //! The client threads run the handshakes of all connections, so that clients do not delay heartbeats. A client stays on
 //! its thread. The connection of a server moves to the thread of the event loop.
 
+use std::io;
 use std::time::Duration;
 
 use raft_core::GroupId;
@@ -52,7 +53,8 @@ impl Endpoint {
             }
         });
         while let Some(IncomingPeer { lane, connection, response, done }) = incoming.recv().await {
-            drop(done.send(self.accept_peer(lane, connection, response).await));
+            let accepted = timeout(RESPONSE_TIME_MAX, self.accept_peer(lane, connection, response)).await;
+            drop(done.send(accepted.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()))));
         }
     }
 
@@ -135,8 +137,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Completes the handshake of a server on the event loop, if there is room for it. This does not wait for the other
-    /// side, because the response fits into the buffer of a new socket.
+    /// Completes the handshake of a server on the event loop, if there is room for it. The response fits into the buffer
+    /// of a new socket, but a service's stream may wait for the other side.
     async fn accept_peer(
         &self,
         lane: Lane,
@@ -185,3 +187,6 @@ impl Endpoint {
         Ok(GroupEndpoint { tcp: self.tcp.clone(), inbox, status, policy: self.policy })
     }
 }
+
+/// The longest time for which one stream that doesn't take its response may delay the handshakes of other servers.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);

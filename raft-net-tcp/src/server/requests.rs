@@ -44,7 +44,7 @@ pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
 pub(super) struct Requester {
     pub(super) client: ClientIdentity,
     /// Under overload, writes are served round-robin by this number (see [`Inbox::write_for`]). It is the fingerprint
-    /// of the certificate, or else random: without a certificate, a connection may claim any client id.
+    /// of the certificate, a verified id, or else random: an unverified connection may claim any client id.
     writer: u64,
     /// A random number by which the service tells connections apart.
     connection: u64,
@@ -73,9 +73,15 @@ impl GroupEndpoint {
             // A tunnel hides the client's own address, so the line must not seem to blame the other server.
             Link::Server(server) => format!("{address} (client {}, through server {server})", client.id),
         };
+        let writer = match client.fingerprint {
+            Some(fingerprint) if self.tcp.options.tls.is_some() => fingerprint.into(),
+            // The service has verified the client, so there is no certificate of ours.
+            Some(_) => client.id,
+            None => rand::random(),
+        };
         Requester {
             client,
-            writer: client.fingerprint.map_or_else(rand::random, u64::from),
+            writer,
             connection: rand::random(),
             ip: client_ip(address.ip()),
             service: self.service(client, &description, None),

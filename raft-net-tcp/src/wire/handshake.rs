@@ -305,8 +305,9 @@ impl PeerCertificate {
             (CertificateOwner::Server(_), Role::Admin) => CertificateOwner::Operator,
             _ => owner,
         };
-        // This depends on the client alone, so its sessions continue on any route.
-        Self { owner, fingerprint: hello.sender as u32 }
+        // The fingerprint replaces the upper half of a client's id. This one leaves the id as it is, so its sessions
+        // continue on any route, including a trusted one.
+        Self { owner, fingerprint: (hello.sender >> 32) as u32 }
     }
 }
 
@@ -372,6 +373,7 @@ pub(crate) async fn connect(
     mut hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
     if let Some(streams) = streams {
+        // Release 0.4.0 has no streams, so the other side speaks protocol 29.
         let (socket, server) = streams.connect(address, server, tls.is_some()).await?;
         hello.receiver = server.map(|id| id.0);
         // The address need not contain a host name that TLS could send.

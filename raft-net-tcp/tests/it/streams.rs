@@ -1,8 +1,10 @@
 //! Servers and clients on a service's own streams, which are pipes in memory here.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_net_tcp::internals::handshake::{HandshakeError, Role};
@@ -14,8 +16,8 @@ use raft_net_tcp::{
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-use tokio::io::duplex;
-use tokio::time::timeout;
+use tokio::io::{copy, duplex};
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::{PATIENCE, identity, within};
 
@@ -236,4 +238,28 @@ async fn streams_serve_one_server_at_a_time() {
     with_port.tcp.listen = Some(([127, 0, 0, 1], 0).into());
     let error = start(with_port, Counter::default()).await.err().unwrap().to_string();
     assert!(error.contains("opens no port"), "{error}");
+}
+
+#[tokio::test]
+async fn a_stream_that_takes_no_response_does_not_keep_other_servers_out() {
+    let service = Service::new();
+    let _server = service.cluster(1).await;
+    let (listener, _) = service.listeners.lock().unwrap()[&address(1)].clone();
+    let (mut near, far) = duplex(1);
+    listener.accept(far, server(9), None).unwrap();
+
+    // The hello passes through a pipe of one byte, but nobody reads the response.
+    let (dialer, mut relay) = duplex(1 << 16);
+    let dialer = Mutex::new(Some(dialer));
+    let streams = Streams::new(move |_, _| ready(Ok((dialer.lock().unwrap().take().unwrap(), server(1)))));
+    let stalled = Identity { role: Role::Server, streams: Some(streams), ..identity(9) };
+    let pipe = address(1);
+    tokio::select! {
+        _ = ClientConnection::connect(&pipe, Some(NodeId(1)), &stalled, PATIENCE) => panic!("it has no response"),
+        ended = async { copy(&mut relay, &mut near).await } => panic!("{ended:?}"),
+        connected = async {
+            sleep(Duration::from_millis(200)).await;
+            service.connect(server(8), Identity { role: Role::Server, ..identity(8) }).await
+        } => connected.unwrap(),
+    }
 }

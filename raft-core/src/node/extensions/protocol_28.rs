@@ -139,7 +139,9 @@ impl<S: Storage> Node<S> {
 
     fn greeting_28(&self, to: NodeId, is_response: bool) -> Message {
         let Greeting { is_empty, receiver, settings, .. } = self.greeting(to, is_response);
-        let initial_members = self.initial_members().map(|members| members.voters().to_vec()).unwrap_or_default();
+        let listed = self.initial_members().map(|members| members.voters()).unwrap_or_default();
+        // Only release 0.4.0 looks at this list, and it can't decode a large id.
+        let initial_members = listed.iter().copied().filter(|id| !id.is_large()).collect();
         let greeting = Greeting28 { is_response, is_empty, initial_members, receiver, settings };
         self.message(to, Term(0), Body::Greeting28(Box::new(greeting)))
     }

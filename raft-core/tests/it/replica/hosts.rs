@@ -208,7 +208,9 @@ fn the_shares_of_the_budgets_follow_the_number_of_groups() {
 #[test]
 fn a_few_heavy_groups_share_half_of_the_queued_bytes() {
     let scheduler = &mut Scheduler::default();
-    let mut groups = [(); 5].map(|()| Servers::plain_with(1, |_, limits| limits.max_queued_bytes = 2200));
+    let mut groups = [(); 5].map(|()| {
+        Servers::plain_with(1, |_, limits| (limits.max_queued_bytes, limits.max_command_bytes) = (2200, 2200))
+    });
     let needs = Sum::check_command(&[1]).unwrap();
     for servers in &mut groups {
         servers[1].storage_mut().hangs = true;

@@ -1,10 +1,10 @@
 //! A server may have an id above `u32::MAX`, unless release 0.4.0 could get to see it.
 
-use raft_core::config::MembershipChange;
+use raft_core::config::{MembershipChange, PeerAddress};
 use raft_core::error::Refusal;
 use raft_core::replica::{ApplyState, ClusterRequest, Limits, Outcome};
 use raft_core::storage::{HardState, Incarnation, LineageId};
-use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Term};
+use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Storage as _, Term};
 use raft_typed::{Application, Typed, codec, encode};
 use serde::{Deserialize, Serialize};
 
@@ -243,4 +243,23 @@ fn stored_lists_keep_the_id_zero_and_large_ids_apart() {
         assert_eq!(codec::decode(&codec::encode(&both)).as_ref(), Ok(&both));
         assert_eq!(serde_json::from_str(&serde_json::to_string(&both).unwrap()).ok(), Some(both));
     }
+}
+
+#[test]
+fn a_listed_large_id_stays_out_of_the_address_book_while_a_rollback_is_possible() {
+    let mut servers = upgraded();
+    let is_stored = |servers: &mut Counters<2>| {
+        let storage = servers.stop(2);
+        servers
+            .start(2, Some(storage), |config| config.addresses = [1, LARGE].map(|id| (NodeId(id), address(id))).into());
+        servers.converge();
+        servers.run(20);
+        let book = servers[2].node().storage().address_book();
+        assert!(PeerAddress::last_used(&book, NodeId(1)).is_some(), "{book:?}");
+        PeerAddress::last_used(&book, NodeId(LARGE)).is_some()
+    };
+    assert!(!is_stored(&mut servers));
+    assert_eq!(servers.call(1, ClusterRequest::Activate { version: 2 }), Outcome::Done);
+    compact_and_restart(&mut servers);
+    assert!(is_stored(&mut servers));
 }

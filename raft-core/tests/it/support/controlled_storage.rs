@@ -68,6 +68,8 @@ impl Storage for ControlledStorage {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
             fn incarnation(&self) -> raft_core::storage::Incarnation;
+            fn address_book(&self) -> Bytes;
+            fn store_address_book(&mut self, bytes: Bytes);
             fn first_index(&self) -> LogIndex;
             fn last_index(&self) -> LogIndex;
             fn term(&self, index: LogIndex) -> Result<Term, StorageError>;

@@ -70,13 +70,14 @@ impl Handler {
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    /// Fails if the cluster uses TLS and users are off.
+    /// Fails if the cluster uses TLS or a service's streams, and users are off.
     ///
-    /// A cluster with TLS lets only operators change its members. No certificate on this port is that of an operator,
+    /// Such a cluster lets only operators change its members. No certificate on this port is that of an operator,
     /// so the role root takes its place. While users are off, every client would pass the check for that role.
     async fn check_operator(&self) -> Result<(), Status> {
         let has_users = self.store.read(Consistency::Local, |store| store.users().is_enabled());
-        if self.server().cluster.peers.tls.is_none() || has_users.await.map_err(LocalError::Server)? {
+        let peers = &self.server().cluster.peers;
+        if (peers.tls.is_none() && peers.streams.is_none()) || has_users.await.map_err(LocalError::Server)? {
             return Ok(());
         }
         Err(Status::permission_denied(
