@@ -156,9 +156,11 @@ impl Coverage {
     }
 }
 
-/// A seal begins with four fields of 8 bytes: a magic number, the segment, its start, and the end of the log.
+/// After its magic number, which a vote for a large id displaces, a seal has three fields of 8 bytes: the segment, its
+/// start, and the end of the log.
 fn sealed_end(seal: &[u8]) -> LogPosition {
-    let [_, segment, start, end, ..] = seal.as_chunks().0 else { return LogPosition::default() };
+    let fields = seal.strip_prefix(b"raftend\n").unwrap_or(seal);
+    let [segment, start, end, ..] = fields.as_chunks().0 else { return LogPosition::default() };
     let [segment, start, end] = [*segment, *start, *end].map(u64::from_le_bytes);
     (segment, end.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN))
 }
