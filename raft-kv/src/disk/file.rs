@@ -89,7 +89,7 @@ impl FileDisk {
             sync_dir(&archive)?;
         }
         sync_dir(&dir)?;
-        let directory = Arc::new(Directory::new(&dir, Arc::clone(&group.host.device)));
+        let directory = Arc::new(Directory::new(&dir, Arc::clone(&group.host.descriptors)));
         for (name, entry) in &names {
             directory.add(entry.file, name);
         }

@@ -13,13 +13,8 @@ use std::thread::{self, JoinHandle};
 use parking_lot::Mutex;
 
 use super::DiskError;
-use super::device::Device;
-use super::open_files::OpenFiles;
+use super::open_files::{DescriptorCache, OpenFiles};
 use crate::system::{self, FileExt as _};
-
-/// The files that a host keeps open for later use. Each group has an equal share, and at most a quarter. The limit
-/// leaves most of a process's file descriptors, often 1,024, to connections.
-const OPEN_MAX: u64 = 256;
 
 /// The bytes that `free_gradually` frees per sync. Larger steps would delay the syncs of the log for longer, and
 /// smaller ones would need more syncs.
@@ -50,23 +45,22 @@ pub(super) trait FileSystem: Send + Sync + 'static {
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
-    device: Arc<Device>,
     files: Mutex<OpenFiles>,
 }
 
 impl Directory {
-    pub(super) fn new(path: &Path, device: Arc<Device>) -> Self {
-        Self { path: path.into(), device, files: Mutex::default() }
+    pub(super) fn new(path: &Path, descriptors: Arc<DescriptorCache>) -> Self {
+        Self { path: path.into(), files: Mutex::new(OpenFiles::new(descriptors)) }
     }
 
     /// Gives an existing file its number.
     pub(super) fn add(&self, file: u64, name: &str) {
-        self.with_files(|files| files.add(file, self.path.join(name)));
+        self.files.lock().add(file, self.path.join(name));
     }
 
     /// Returns the descriptor of the file with this number, and opens the file if necessary.
     pub(super) fn open(&self, file: u64) -> io::Result<Arc<File>> {
-        self.with_files(|files| files.open(file, false))
+        self.files.lock().open(file, false)
     }
 
     /// Converts the error of a system call on the file `name`. `operation` is the verb of the message.
@@ -76,16 +70,6 @@ impl Directory {
             io::ErrorKind::NotFound => DiskError::NoFile { place: path.display().to_string() },
             _ => DiskError::io(operation, path, error),
         }
-    }
-
-    /// Runs `action` under the lock of the open files, and then closes those that exceed this group's share.
-    fn with_files<T>(&self, action: impl FnOnce(&mut OpenFiles) -> T) -> T {
-        let mut files = self.files.lock();
-        let result = action(&mut files);
-        // Even with fewer than four groups, one of them gets at most a quarter.
-        let share = OPEN_MAX / self.device.groups().max(4);
-        files.close_unused(share);
-        result
     }
 
     /// Opens the directory that contains this file, for a later sync. This comes before the change, so that an
@@ -118,7 +102,7 @@ impl FileSystem for Directory {
 
     fn write(&self, file: u64, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         // `true` marks a write, which keeps the file open until it is synced.
-        let opened = self.with_files(|files| files.open(file, true));
+        let opened = self.files.lock().open(file, true);
         let written = opened.and_then(|file| file.write_all_at(bytes, offset));
         written.map_err(|error| self.failed("write", name, &error))
     }
@@ -131,7 +115,7 @@ impl FileSystem for Directory {
     fn sync(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let opened = self.open(file).map_err(|error| self.failed("open", name, &error))?;
         self.synced(name, opened.sync_data())?;
-        self.with_files(|files| files.synced(file));
+        self.files.lock().synced(file);
         Ok(())
     }
 
@@ -148,9 +132,9 @@ impl FileSystem for Directory {
 
         // The rename runs without the lock of the open files, so a reader may open the file meanwhile. It tries both
         // paths.
-        self.with_files(|files| files.begin_rename(&old, &new));
+        self.files.lock().begin_rename(&old, &new);
         std::fs::rename(&old, &new).map_err(|error| self.failed("rename", from, &error))?;
-        self.with_files(|files| files.finish_rename(&old, &new));
+        self.files.lock().finish_rename(&old, &new);
 
         parents.iter().try_for_each(|parent| self.synced(from, parent.sync_all()))
     }
@@ -159,7 +143,7 @@ impl FileSystem for Directory {
         let parent = self.open_parent_of(name)?;
         // The blocks of a file are freed when its last descriptor is closed. This one delays that for `free_gradually`.
         let removed = self.open(file);
-        self.with_files(|files| files.remove(file));
+        self.files.lock().remove(file);
         std::fs::remove_file(self.path.join(name)).map_err(|error| self.failed("remove", name, &error))?;
         self.synced(name, parent.sync_all())?;
         if let Ok(removed) = removed {

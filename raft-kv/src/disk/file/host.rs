@@ -25,6 +25,7 @@ use raft_core::GroupId;
 
 use super::device::Device;
 use super::directory::{create_dir, free_gradually, parent, sync_dir};
+use super::open_files::DescriptorCache;
 use super::pool::Pool;
 use super::queue::WriteQueue;
 use super::{DiskError, FileDisk, entries};
@@ -43,6 +44,7 @@ pub struct HostDirectory {
     groups: Mutex<Groups>,
     failed_deletes: BTreeMap<GroupId, DiskError>,
     pub(super) device: Arc<Device>,
+    pub(super) descriptors: Arc<DescriptorCache>,
     /// The threads that write and sync the logs.
     pub(super) writers: Arc<Pool>,
     /// The threads that prepare spare segments. A long one takes much longer than a group commit, so it must not occupy
@@ -91,6 +93,7 @@ impl HostDirectory {
             root: root.into(),
             groups: Mutex::default(),
             failed_deletes: BTreeMap::new(),
+            descriptors: Arc::new(DescriptorCache::new(Arc::clone(&device))),
             device,
             writers,
             preparers,

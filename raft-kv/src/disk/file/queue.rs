@@ -41,6 +41,10 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 /// zeros in advance avoids that, but writes each block twice. For large group commits, that costs more than it saves.
 const LARGE_GROUP_COMMIT_BYTES: usize = 64 << 10;
 
+/// A shorter prepared file is only allocated. A log has such segments when it is new, or if it is one of many small
+/// ones. It makes few syncs in each, while writing the zeros for hundreds of logs takes a tenth of a host's CPU time.
+const FILLED_LEN_MIN: u64 = 1 << 20;
+
 /// A longer group commit is logged. It comes close to the default election timeout, and so may depose a leader.
 const SLOW_SYNC: Duration = Duration::from_millis(250);
 
@@ -374,8 +378,8 @@ impl WriteQueue {
         self.device.release(len);
         reserved?;
 
-        // Under large group commits, written zeros cost more than they save.
-        if self.queue.lock().group_commit_bytes >= LARGE_GROUP_COMMIT_BYTES {
+        // In a short file or under large group commits, written zeros cost more than they save.
+        if len < FILLED_LEN_MIN || self.queue.lock().group_commit_bytes >= LARGE_GROUP_COMMIT_BYTES {
             return self.file_system.sync(file, name);
         }
 

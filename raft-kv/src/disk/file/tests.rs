@@ -295,18 +295,26 @@ fn a_prepared_file_contains_zeros_and_is_then_like_any_other() {
 }
 
 #[test]
-fn a_prepared_file_is_only_allocated_while_the_log_has_large_group_commits() {
-    for (file, bytes, has_zeros) in
-        [("segment-1", 100, true), ("segment-1", 2 << 20, false), ("receiving-1", 2 << 20, true)]
-    {
+fn a_prepared_file_is_only_allocated_if_it_is_short_or_the_log_has_large_group_commits() {
+    const LONG: u64 = 1 << 20;
+    for (file, bytes, len, has_zeros) in [
+        ("segment-1", 100, LONG, true),
+        ("segment-1", 100, LONG / 2, false),
+        ("segment-1", 2 << 20, LONG, false),
+        ("receiving-1", 2 << 20, LONG, true),
+    ] {
         let mut test_disk = test_disk();
         test_disk.disk.settle(&[FileOperation::Create { file }]).unwrap();
         test_disk.disk.submit(write(file, 0, &vec![1; bytes])).unwrap();
         test_disk.allow(&[&format!("write {bytes} at 0 of {file}"), &format!("sync {file}")]);
         wait_durable(&mut test_disk.disk, &test_disk.notified, 1);
-        test_disk.disk.prepare("spare", 9);
-        test_disk.allow(&["create spare-4.new", "reserve 9 for spare-4.new"]);
-        test_disk.allow(has_zeros.then_some("write 9 at 0 of spare-4.new").as_slice());
+        test_disk.disk.prepare("spare", len);
+        test_disk.allow(&["create spare-4.new", &format!("reserve {len} for spare-4.new")]);
+        if has_zeros {
+            for offset in (0..len).step_by(65536) {
+                test_disk.allow(&[&format!("write 65536 at {offset} of spare-4.new")]);
+            }
+        }
         test_disk.allow(&["sync spare-4.new"]);
         wait_until(|| test_disk.disk.holds("spare"));
     }
@@ -457,7 +465,8 @@ fn d13_an_operation_is_repeated_while_the_system_lacks_a_resource() {
 #[cfg_attr(windows, ignore = "a deleted file is freed at once")]
 fn p9_a_large_file_is_freed_on_another_thread_unless_it_has_a_second_name() {
     let dir = tempfile::tempdir().unwrap();
-    let directory = Directory::new(dir.path(), Arc::new(device::Device::new(dir.path().into())));
+    let device = Arc::new(device::Device::new(dir.path().into()));
+    let directory = Directory::new(dir.path(), Arc::new(open_files::DescriptorCache::new(device)));
     directory.create(1, "a").unwrap();
     let file = directory.open(1).unwrap();
     file.set_len(100 << 20).unwrap();

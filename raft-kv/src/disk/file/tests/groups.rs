@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::super::host::WRITERS_MAX;
+use super::super::open_files::OPEN_MAX;
 use super::*;
 
 fn host() -> (tempfile::TempDir, Arc<HostDirectory>) {
@@ -19,6 +20,17 @@ fn disk_with(host: &Arc<HostDirectory>, group: u64, file: &str) -> FileDisk {
 
 fn scripted_group(host: &Arc<HostDirectory>, group: usize) -> TestDisk {
     scripted(disk_with(host, group as u64, "a"), None)
+}
+
+/// Makes the host close the files that its groups don't need, by opening others.
+fn close_unused_files(host: &HostDirectory) {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("other"), "").unwrap();
+    let directory = Directory::new(dir.path(), Arc::clone(&host.descriptors));
+    for file in 0..OPEN_MAX as u64 {
+        directory.add(file, "other");
+        directory.open(file).unwrap();
+    }
 }
 
 fn names(dir: &Path) -> Vec<String> {
@@ -68,12 +80,32 @@ fn d3_a_file_stays_open_between_a_write_and_its_sync() {
     let (dir, host) = host();
     let disk = disk_with(&host, 1, "a");
     let group_dir = dir.path().join(GROUPS);
-    host.device.set_groups(1000);
-    assert_eq!((read(&disk, "a"), open_files_in(&group_dir)), (b"kept".to_vec(), 0));
+    close_unused_files(&host);
+    assert_eq!(open_files_in(&group_dir), 0);
     let file = disk.entry("a").unwrap().file;
     disk.directory.write(file, "a", 4, b"!").unwrap();
+    close_unused_files(&host);
     assert_eq!((read(&disk, "a"), open_files_in(&group_dir)), (b"kept!".to_vec(), 1));
     disk.directory.sync(file, "a").unwrap();
+    assert_eq!(open_files_in(&group_dir), 0);
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn a_host_with_more_groups_than_open_files_keeps_the_latest_files_open() {
+    let (dir, host) = host();
+    let group_dir = dir.path().join(GROUPS);
+    let mut disks: Vec<_> = (1..=OPEN_MAX as u64 + 10).map(|group| disk_with(&host, group, "a")).collect();
+    assert_eq!(open_files_in(&group_dir), OPEN_MAX);
+
+    assert_eq!(open_files_in(disks[0].dir()), 0);
+    assert_eq!(read(&disks[0], "a"), b"kept");
+    assert_eq!((open_files_in(disks[0].dir()), open_files_in(&group_dir)), (1, OPEN_MAX));
+
+    // Neither a deleted file nor a closed group keeps a descriptor.
+    disks[0].settle(&[FileOperation::Remove { file: "a" }]).unwrap();
+    assert_eq!(open_files_in(&group_dir), OPEN_MAX - 1);
+    drop(disks);
     assert_eq!(open_files_in(&group_dir), 0);
 }
 
@@ -81,8 +113,8 @@ fn d3_a_file_stays_open_between_a_write_and_its_sync() {
 fn d12_a_file_that_was_replaced_while_it_was_closed_is_neither_read_nor_written() {
     let (_dir, host) = host();
     let mut disk = disk_with(&host, 1, "a");
-    host.device.set_groups(1000);
     assert_eq!(disk.check_file("a", 4), Ok(()));
+    close_unused_files(&host);
     let path = disk.dir().join("a");
     let copy = disk.dir().join("copy");
     fs::copy(&path, &copy).unwrap();
@@ -99,10 +131,14 @@ fn d12_a_file_that_was_replaced_while_it_was_closed_is_neither_read_nor_written(
 fn a_closed_file_can_be_read_while_it_is_renamed() {
     let (_dir, host) = host();
     let mut disk = disk_with(&host, 1, "a");
-    host.device.set_groups(1000);
     for (from, to) in [("a", "b"), ("b", "c"), ("c", "a")].repeat(5) {
+        close_unused_files(&host);
         let ticket = disk.submit(FileOperation::Rename { from, to }).unwrap();
-        wait_until(|| read(&disk, to) == b"kept" && disk.durable() == Ok(ticket));
+        wait_until(|| {
+            let is_readable = read(&disk, to) == b"kept";
+            close_unused_files(&host);
+            is_readable && disk.durable() == Ok(ticket)
+        });
     }
 }
 
