@@ -90,7 +90,7 @@ use frame::{BlockHeader, SEGMENT_HEADER_LEN};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
 pub(crate) use repair::{belongs_to_log, has_log};
-use seal::{LogEnd, SEAL, Seal, StoredSeal};
+use seal::{Copies, LogEnd, SEAL, Seal, StoredSeal};
 pub(crate) use segments::{ARCHIVE, RECEIVING, SEGMENT};
 use segments::{PARTIAL, Segment, Segments, is_snapshot, segment_name, segment_number};
 use write::PendingWrite;
@@ -573,7 +573,7 @@ impl<D: Disk> Storage for BlockLog<D> {
 
     fn seal(&mut self, commit_index: LogIndex) {
         // The next write reports an error.
-        let _ = self.write_seal(commit_index);
+        let _ = self.write_seal(commit_index, Copies::Two);
     }
 
     fn commit_index(&self) -> LogIndex {

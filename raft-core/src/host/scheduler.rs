@@ -24,7 +24,7 @@ use crate::types::GroupId;
 ///   cycle. A snapshot that is received, or that a caller has requested, passes those that only compact a log.
 /// * Sixteen [preferred leaders](crate::replica::Input::Prefer) at once ask for a transfer.
 /// * While several groups write, all groups delay their seals as a busy group does. Otherwise each
-///   batch would cost up to three syncs once the disk is overloaded, because the pauses between the batches of a group
+///   batch would cost up to two syncs once the disk is overloaded, because the pauses between the batches of a group
 ///   grow.
 #[derive(Debug, Default)]
 pub struct Scheduler {

@@ -2,8 +2,8 @@
 //!
 //! Damage at the end of the log looks like a write that a crash has interrupted. Later writes do not always show the
 //! difference, because one bad page can cover them too. A server therefore [seals](crate::Storage::seal) its log
-//! shortly after each write, whether it is idle or not. An idle server repeats the seal, so that the storage can make a
-//! second copy of it, and replace a damaged one.
+//! shortly after each write, whether it is idle or not. An idle server repeats the seal, so that the storage can add a
+//! missing copy of it, or replace a damaged one.
 //!
 //! The seal is not a part of each write, because a second sync would double its latency. `docs/LIMITS.md` describes the
 //! remaining risk.

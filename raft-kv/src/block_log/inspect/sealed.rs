@@ -38,13 +38,9 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
     /// Reports invalid slots of the seal, and a seal that does not fit the segments. One that fits proves which blocks
     /// are committed.
     pub(super) fn check_seal(&mut self, last_segment: Option<u64>) {
-        let disk = self.disk;
-        for offset in Seal::invalid_slots(disk) {
-            // A log may have no seal at all, which is no finding.
-            if disk.holds(SEAL) {
-                let what = "this slot of the seal is invalid; the server writes it again";
-                self.report(FindingSeverity::Harmless, SEAL, Some(offset), what.into());
-            }
+        for offset in Seal::invalid_slots(self.disk) {
+            let what = "this slot of the seal is invalid; the server writes it again";
+            self.report(FindingSeverity::Harmless, SEAL, Some(offset), what.into());
         }
 
         let Some(seal) = self.seal else { return };

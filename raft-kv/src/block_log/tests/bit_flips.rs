@@ -140,7 +140,7 @@ impl TestDirectory {
 #[test]
 fn d2_a_flipped_bit_is_detected_or_harmless() {
     let directory = TestDirectory::after(files::small(), &appends(&[1]));
-    assert!(directory.bytes() < 12_500 && directory.segments() > 2);
+    assert!(directory.bytes() < 16_600 && directory.segments() > 2);
     let stride = raft_suite::internals::stride();
     let counts = directory.flip(0, 7 * stride);
     let FlipCounts { refused, found_by_reading, no_difference, last_write_lost, .. } = counts;
@@ -152,7 +152,7 @@ fn d2_a_flipped_bit_is_detected_or_harmless() {
 fn a_flipped_bit_never_gives_a_wrong_result() {
     let directory = directory();
     let segments = directory.segments();
-    assert!(segments >= 5 && (68_000..78_500).contains(&directory.bytes()), "{segments}, {}", directory.bytes());
+    assert!(segments >= 5 && (72_100..82_600).contains(&directory.bytes()), "{segments}, {}", directory.bytes());
     assert_eq!(directory.whole.state.len(), 14_000);
     assert!(directory.whole.last().height > LogIndex(170));
     let counts = directory.flip(3, 577);

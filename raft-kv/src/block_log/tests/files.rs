@@ -328,7 +328,7 @@ fn a_new_log_takes_little_space() {
         persist(&mut log, [vote(1, 1), append_entry(command(index, 1, "put"))]);
         close(log);
         let bytes: usize = files_in(dir.path()).values().map(Vec::len).sum();
-        assert!(bytes < 70_000, "{bytes}");
+        assert!(bytes < 74_100, "{bytes}");
     }
 }
 
