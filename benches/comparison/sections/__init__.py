@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import bulk, distances, groups, grpc, handle, profile, protocol, ranges, redis, sqlite, streams, threads, training
+from . import bulk, distances, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis, sqlite, streams, threads, training
 
 # The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
 SERVER = "-p raftkv --features etcd --bin raftkv"
@@ -36,6 +36,7 @@ PAGE_SECTIONS = by_name(
     Section("handle", handle.measure, 55, builds=("-p raft-benches --example handle",)),
     Section("streams", streams.measure, 70, runs=5, builds=(SERVER, "--manifest-path examples/grpc/Cargo.toml --example streams")),
     Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
+    Section("lone-writes", lone_writes.measure, 160, peers=grpc.peers),
     Section("distances", distances.measure, 270, peers=distances.peers),
     Section("threads", threads.throughput, 140, runs=5, peers=grpc.peers, has_peers_beside_builds=True, variants=threads.variants),
     Section("thread-costs", threads.costs, 25, runs=5),
