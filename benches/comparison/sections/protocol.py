@@ -31,6 +31,8 @@ def peers(options):
 def measure(system):
     implementation = system.implementation if isinstance(system, Library) else "ours"
     with tempfile.NamedTemporaryFile() as file:
-        run(system.program("peers"), "--only", implementation, "--replicas=3", "--encoded", "--rounds=3", "--json", file.name)
+        # One pass per run is enough, because the table shows the median of the runs.
+        passes = "--rounds=1", "--milliseconds=100"
+        run(system.program("peers"), "--only", implementation, "--replicas=3", "--encoded", *passes, "--json", file.name)
         for row in json.load(file):
             yield f"entries of {row['payload']:,} B, in batches of {row['batch']}", {ENTRY_COST: row["nanoseconds"]}

@@ -26,6 +26,9 @@ pub(crate) trait BenchCluster {
     /// Number of entries that all replicas have applied.
     fn applied(&self) -> u64;
 
+    /// The first index in the log of each replica. A compaction raises it.
+    fn log_starts(&self) -> Vec<u64>;
+
     fn messages(&self) -> u64;
 }
 

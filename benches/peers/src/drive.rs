@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use alloc_tracker::Session;
-use rustix::time::{ClockId, clock_gettime};
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::time::ClockId;
 
-use crate::cluster::{BenchCluster, Cell, payload};
+use crate::cluster::{BenchCluster, COMPACT_EVERY, Cell, payload};
 
 pub(crate) struct Driven {
     cell: Cell,
@@ -18,49 +19,70 @@ pub(crate) struct Driven {
 pub(crate) struct Pass {
     pub(crate) nanoseconds: f64,
     pub(crate) messages: f64,
+    pub(crate) allocations: f64,
+    /// Minor page faults, which are close to zero in the steady state.
+    pub(crate) faults: f64,
 }
 
 impl Driven {
-    pub(crate) fn new(cell: Cell, cluster: Box<dyn BenchCluster>) -> Self {
-        Self { cell, cluster, proposed: 0 }
+    /// Runs the cluster through two compactions. Until the second one, its logs may still grow into memory that the
+    /// process has never touched, so a measurement would consist largely of page faults.
+    pub(crate) fn warmed_up(cell: Cell, cluster: Box<dyn BenchCluster>) -> Self {
+        let mut driven = Self { cell, cluster, proposed: 0 };
+        driven.run_until_compacted();
+        driven.run_until_compacted();
+        driven
     }
 
-    /// The pipeline is full at the start and at the end.
+    /// Measures for at least `duration`, from one compaction to a later one, so that every library pays for freeing as
+    /// many entries as it appends. The pipeline is full at the start and at the end.
     pub(crate) fn pass(&mut self, duration: Duration) -> Pass {
-        self.warm_up();
-        let applied = self.cluster.applied();
-        let messages = self.cluster.messages();
-        let start = thread_time();
-        let mut elapsed = Duration::ZERO;
-        while elapsed < duration {
-            self.run_rounds(self.entries_per_clock_read());
-            elapsed = thread_time() - start;
-        }
-        let entries = (self.cluster.applied() - applied) as f64;
-        let messages = (self.cluster.messages() - messages) as f64;
-        self.drain();
-        Pass { nanoseconds: elapsed.as_nanos() as f64 / entries, messages: messages / entries }
-    }
-
-    pub(crate) fn count_allocations(&mut self, entries: u64) -> f64 {
-        self.warm_up();
         let session = Session::new().no_stdout().no_file();
         let applied = self.cluster.applied();
+        let messages = self.cluster.messages();
+        let faults = minor_faults();
         let span = session.operation("pass").measure_thread();
-        self.run_rounds(entries);
+        let start = thread_time();
+        let elapsed = loop {
+            self.run_until_compacted();
+            let elapsed = thread_time() - start;
+            if elapsed >= duration {
+                break elapsed;
+            }
+        };
         drop(span.iterations(1));
+
+        let faults = minor_faults() - faults;
+        let allocations: u64 = session.to_report().operations().map(|(_, pass)| pass.total_allocations_count()).sum();
         let entries = (self.cluster.applied() - applied) as f64;
-        self.drain();
-        session.to_report().operations().map(|(_, pass)| pass.total_allocations_count()).sum::<u64>() as f64 / entries
+        Pass {
+            nanoseconds: elapsed.as_nanos() as f64 / entries,
+            messages: (self.cluster.messages() - messages) as f64 / entries,
+            allocations: allocations as f64 / entries,
+            faults: faults as f64 / entries,
+        }
     }
 
-    fn warm_up(&mut self) {
-        self.run_rounds(4 * self.entries_per_clock_read());
+    /// Applies the entries in flight. Panics if an entry was lost.
+    pub(crate) fn finish(mut self) {
+        let mut ticks = 0;
+        while self.cluster.applied() < self.proposed {
+            self.cluster.tick();
+            (0..20).for_each(|_| self.cluster.round());
+            ticks += 1;
+            assert!(ticks < IDLE_ROUNDS_MAX, "{} of {} are applied", self.cluster.applied(), self.proposed);
+        }
+        assert_eq!(self.cluster.applied(), self.proposed, "more was applied than proposed");
     }
 
-    /// Reading the clock is a system call, so it must be rare.
-    const fn entries_per_clock_read(&self) -> u64 {
-        if self.cell.batch > 256 { self.cell.batch as u64 } else { 256 }
+    /// Runs until every replica has compacted its log once more. Panics if one of them doesn't.
+    fn run_until_compacted(&mut self) {
+        let log_starts = self.cluster.log_starts();
+        let overdue = self.cluster.applied() + 2 * COMPACT_EVERY + WINDOW * self.cell.batch as u64;
+        while self.cluster.log_starts().iter().zip(&log_starts).any(|(now, before)| now == before) {
+            assert!(self.cluster.applied() < overdue, "a log is not compacted");
+            self.run_rounds(ENTRIES_PER_CHECK);
+        }
     }
 
     fn run_rounds(&mut self, entries: u64) {
@@ -83,28 +105,22 @@ impl Driven {
         self.proposed = numbers.end;
         self.cluster.propose(numbers.map(|number| payload(number, self.cell.payload)).collect());
     }
-
-    /// Panics if an entry was lost.
-    fn drain(&mut self) {
-        let mut ticks = 0;
-        while self.cluster.applied() < self.proposed {
-            self.cluster.tick();
-            (0..20).for_each(|_| self.cluster.round());
-            ticks += 1;
-            assert!(ticks < IDLE_ROUNDS_MAX, "{} of {} are applied", self.cluster.applied(), self.proposed);
-        }
-        assert_eq!(self.cluster.applied(), self.proposed, "more was applied than proposed");
-    }
 }
 
 /// Maximum number of batches in flight.
 const WINDOW: u64 = 8;
 
+/// Some libraries take a lock to report the start of their log, so the check for a compaction must be rare.
+const ENTRIES_PER_CHECK: u64 = 256;
+
 const IDLE_ROUNDS_MAX: u32 = 100_000;
 
 fn thread_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
+}
+
+fn minor_faults() -> i64 {
+    getrusage(UsageWho::RUSAGE_SELF).unwrap().minor_page_faults()
 }
 
 #[cfg(test)]
@@ -132,13 +148,18 @@ mod tests {
         fn applied(&self) -> u64 {
             self.0.applied()
         }
+        fn log_starts(&self) -> Vec<u64> {
+            self.0.log_starts()
+        }
         fn messages(&self) -> u64 {
             self.0.messages()
         }
     }
 
     fn drive(fault: fn(&mut Vec<Bytes>)) {
-        Driven::new(CELL, Box::new(Faulty(Box::new(floor::cluster(CELL)), fault))).pass(Duration::from_millis(1));
+        let mut driven = Driven::warmed_up(CELL, Box::new(Faulty(Box::new(floor::cluster(CELL)), fault)));
+        driven.pass(Duration::from_millis(1));
+        driven.finish();
     }
 
     #[test]

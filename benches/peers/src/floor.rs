@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Applied, COMPACT_EVERY, Cell, KEPT};
-use crate::codec::SerdeMessage;
+use crate::codec::{SerdeMessage, SharedPayload};
 use crate::network::{Network, RoundCluster, RoundReplica};
 
 #[derive(Serialize, Deserialize)]
@@ -19,14 +19,14 @@ pub(crate) struct FloorMessage {
 
 #[derive(Serialize, Deserialize)]
 enum FloorBody {
-    Append { entries: Arc<[Bytes]>, commit: u64 },
+    Append { entries: Arc<[SharedPayload]>, commit: u64 },
     Acknowledge(u64),
 }
 
 #[derive(Default)]
 pub(crate) struct FloorReplica {
     /// The batches; `first` is the number of their first entry.
-    log: VecDeque<Arc<[Bytes]>>,
+    log: VecDeque<Arc<[SharedPayload]>>,
     first: u64,
     last: u64,
     applied_batches: usize,
@@ -34,6 +34,8 @@ pub(crate) struct FloorReplica {
     /// On the leader: the number of entries on each replica.
     holds: Vec<u64>,
     commit: u64,
+    /// On the leader: the batch that the next round sends.
+    proposed: Option<Arc<[SharedPayload]>>,
 }
 
 pub(crate) fn cluster(cell: Cell) -> RoundCluster<FloorReplica> {
@@ -42,14 +44,14 @@ pub(crate) fn cluster(cell: Cell) -> RoundCluster<FloorReplica> {
 }
 
 impl FloorReplica {
-    fn send_to_all(&self, entries: &Arc<[Bytes]>, network: &mut Network<FloorMessage>) {
+    fn send_to_all(&self, entries: &Arc<[SharedPayload]>, network: &mut Network<FloorMessage>) {
         for to in 1..self.holds.len() {
             let body = FloorBody::Append { entries: Arc::clone(entries), commit: self.commit };
             network.send(to, FloorMessage { from: 0, to, body });
         }
     }
 
-    fn append(&mut self, entries: Arc<[Bytes]>) {
+    fn append(&mut self, entries: Arc<[SharedPayload]>) {
         self.last += entries.len() as u64;
         self.log.push_back(entries);
     }
@@ -58,7 +60,7 @@ impl FloorReplica {
         while let Some(batch) = self.log.get(self.applied_batches)
             && self.applied.count() + batch.len() as u64 <= commit
         {
-            batch.iter().for_each(|payload| self.applied.apply(payload));
+            batch.iter().for_each(|payload| self.applied.apply(&payload.0));
             self.applied_batches += 1;
         }
         if self.applied.count() >= self.first + COMPACT_EVERY + KEPT {
@@ -76,11 +78,11 @@ impl FloorReplica {
 impl RoundReplica for FloorReplica {
     type Message = FloorMessage;
 
-    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>) {
-        let entries: Arc<[Bytes]> = batch.into();
+    fn propose(&mut self, batch: Vec<Bytes>) {
+        let entries: Arc<[SharedPayload]> = batch.into_iter().map(SharedPayload).collect();
         self.append(Arc::clone(&entries));
         self.holds[0] = self.last;
-        self.send_to_all(&entries, network);
+        self.proposed = Some(entries);
     }
 
     fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
@@ -103,10 +105,17 @@ impl RoundReplica for FloorReplica {
                 }
             }
         }
+        if let Some(entries) = self.proposed.take() {
+            self.send_to_all(&entries, network);
+        }
     }
 
     fn applied(&self) -> u64 {
         self.applied.count()
+    }
+
+    fn log_start(&self) -> u64 {
+        self.first
     }
 
     fn tick(cluster: &mut RoundCluster<Self>) {

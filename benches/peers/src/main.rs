@@ -1,17 +1,17 @@
 //! Cost of a committed entry in raft-core and in other consensus libraries: in memory, on one thread, without disk and
 //! network.
 //!
-//! Unit: nanoseconds of CPU time per entry, summed over all replicas; also messages and allocations per entry. Run:
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml`
+//! Unit: nanoseconds of CPU time per entry, summed over all replicas; also messages, allocations and page faults
+//! per entry. Run: `cargo run --release --manifest-path benches/peers/Cargo.toml`
 //!
-//! An entry counts when all replicas have applied it. Elections and ticks are not measured, log compaction is. The
+//! An entry counts when all replicas have applied it. Elections and ticks are not measured, log compaction is: each
+//! cluster warms up through two compactions, and a measurement runs from one compaction to a later one. The
 //! measurements of all libraries are interleaved, and the median counts.
 //!
-//! With `--encoded`, each library uses its usual codec: protobuf for raft-rs, the frames of `raft-net-tcp` for ours,
-//! bincode for the others.
+//! With `--encoded`, each library uses its usual codec: protobuf for raft-rs, that of `raft-net-tcp` for ours, bincode
+//! for the others. Every message travels in a frame with a CRC-32C.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a benchmark fails by panicking")]
 
-use std::alloc::System;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,8 +20,9 @@ use clap::Parser;
 use clap::builder::RangedU64ValueParser;
 use indicatif::{ProgressBar, ProgressStyle};
 use itertools::iproduct;
+use mimalloc::MiMalloc;
 
-use crate::cluster::{BenchCluster, COMPACT_EVERY, Cell};
+use crate::cluster::{BenchCluster, Cell};
 use crate::drive::Driven;
 use crate::table::{Row, median};
 
@@ -29,6 +30,7 @@ mod cluster;
 mod codec;
 mod drive;
 mod floor;
+mod frame;
 mod network;
 mod omni;
 mod open;
@@ -37,8 +39,10 @@ mod raft_rs;
 mod table;
 
 /// Counts allocations. This costs about 2 ns per allocation, for all libraries.
+///
+/// All libraries run on mimalloc, as our servers do.
 #[global_allocator]
-static ALLOCATOR: Allocator<System> = Allocator::system();
+static ALLOCATOR: Allocator<MiMalloc> = Allocator::new(MiMalloc);
 
 /// Compare consensus libraries.
 #[derive(Parser)]
@@ -55,7 +59,7 @@ struct PeersArgs {
     /// Number of measurements per library and table cell
     #[arg(long, default_value_t = 9, value_parser = at_least(1))]
     rounds: usize,
-    /// Length of a measurement
+    /// Minimum length of a measurement
     #[arg(long, default_value_t = 20)]
     milliseconds: u64,
     /// Measure only these libraries
@@ -105,7 +109,7 @@ impl PeersArgs {
 
 fn measure(args: &PeersArgs, cell: Cell, progress: &ProgressBar) -> Vec<Row> {
     let peers = args.peers();
-    let mut driven: Vec<Driven> = peers.iter().map(|peer| Driven::new(cell, (peer.cluster)(cell))).collect();
+    let mut driven: Vec<Driven> = peers.iter().map(|peer| Driven::warmed_up(cell, (peer.cluster)(cell))).collect();
     let mut passes = vec![Vec::new(); peers.len()];
     for _ in 0..args.rounds {
         for ((peer, driven), passes) in peers.iter().zip(&mut driven).zip(&mut passes) {
@@ -114,17 +118,19 @@ fn measure(args: &PeersArgs, cell: Cell, progress: &ProgressBar) -> Vec<Row> {
             progress.inc(1);
         }
     }
-    let row = |((peer, driven), passes): ((&&Implementation, &mut Driven), &Vec<drive::Pass>)| Row {
+    driven.into_iter().for_each(Driven::finish);
+    let row = |(peer, passes): (&&Implementation, &Vec<drive::Pass>)| Row {
         cell,
         peer: peer.name,
         is_library: peer.is_library,
         nanoseconds: median(passes.iter().map(|pass| pass.nanoseconds)),
         passes: passes.iter().map(|pass| pass.nanoseconds).collect(),
         messages: median(passes.iter().map(|pass| pass.messages)),
-        allocations: driven.count_allocations(4 * COMPACT_EVERY),
+        allocations: median(passes.iter().map(|pass| pass.allocations)),
+        faults: median(passes.iter().map(|pass| pass.faults)),
         ratio: None,
     };
-    let mut rows: Vec<Row> = peers.iter().zip(&mut driven).zip(&passes).map(row).collect();
+    let mut rows: Vec<Row> = peers.iter().zip(&passes).map(row).collect();
     table::compare(&mut rows);
     rows
 }
@@ -147,18 +153,18 @@ fn main() {
 mod tests {
     use super::*;
 
-    /// Runs long enough to compact the logs. A replica that misses an entry panics.
+    /// The driver panics if a replica misses an entry, or does not compact its log.
     #[test]
     fn each_implementation_applies_every_entry() {
-        let sizes = [(3, 16, 256, 2 * COMPACT_EVERY), (5, 1, 16, 100)];
-        for (peer, (replicas, batch, payload, entries)) in iproduct!(&IMPLEMENTATIONS, sizes) {
+        let sizes = [(3, 16, 256), (5, 1, 16)];
+        for (peer, (replicas, batch, payload)) in iproduct!(&IMPLEMENTATIONS, sizes) {
             for encoded in [false, true] {
                 let cell = Cell { replicas, batch, payload, encoded };
                 println!("{}: {cell:?}", peer.name);
-                let mut driven = Driven::new(cell, (peer.cluster)(cell));
+                let mut driven = Driven::warmed_up(cell, (peer.cluster)(cell));
                 let pass = driven.pass(Duration::from_millis(1));
-                assert!(pass.messages > 0.0 && pass.nanoseconds > 0.0, "{pass:?}");
-                assert!(driven.count_allocations(entries) > 1.0);
+                assert!(pass.messages > 0.0 && pass.nanoseconds > 0.0 && pass.allocations > 1.0, "{pass:?}");
+                driven.finish();
             }
         }
     }

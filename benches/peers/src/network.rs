@@ -16,12 +16,15 @@ pub(crate) struct RoundCluster<R: RoundReplica> {
 pub(crate) trait RoundReplica: Sized {
     type Message: NetworkMessage;
 
-    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>);
+    /// Only hands the batch to the library. The next `receive` stores and sends it.
+    fn propose(&mut self, batch: Vec<Bytes>);
 
-    /// Processes the messages of one round.
+    /// Hands all messages of one round to the library, and then processes its output.
     fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>);
 
     fn applied(&self) -> u64;
+
+    fn log_start(&self) -> u64;
 
     fn tick(cluster: &mut RoundCluster<Self>);
 
@@ -60,7 +63,7 @@ impl<R: RoundReplica> RoundCluster<R> {
 
 impl<R: RoundReplica> BenchCluster for RoundCluster<R> {
     fn propose(&mut self, batch: Vec<Bytes>) {
-        self.replicas[0].propose(batch, &mut self.network);
+        self.replicas[0].propose(batch);
     }
 
     fn round(&mut self) {
@@ -81,6 +84,10 @@ impl<R: RoundReplica> BenchCluster for RoundCluster<R> {
 
     fn applied(&self) -> u64 {
         self.replicas.iter().map(R::applied).min().unwrap_or_default()
+    }
+
+    fn log_starts(&self) -> Vec<u64> {
+        self.replicas.iter().map(R::log_start).collect()
     }
 
     fn messages(&self) -> u64 {

@@ -6,23 +6,19 @@ use omnipaxos::storage::{Entry, NoSnapshot};
 use omnipaxos::util::LogEntry;
 use omnipaxos::{ClusterConfig, OmniPaxos, ServerConfig};
 use omnipaxos_storage::memory_storage::MemoryStorage;
-use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT};
-use crate::codec::SerdeMessage;
+use crate::codec::{SerdeMessage, SharedPayload};
 use crate::network::{Network, RoundCluster, RoundReplica};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct OmniCommand(Bytes);
-
-impl Entry for OmniCommand {
+impl Entry for SharedPayload {
     type Snapshot = NoSnapshot;
 }
 
 pub(crate) struct OmniReplica {
-    node: OmniPaxos<OmniCommand, MemoryStorage<OmniCommand>>,
+    node: OmniPaxos<SharedPayload, MemoryStorage<SharedPayload>>,
     applied: Applied,
-    outgoing: Vec<Message<OmniCommand>>,
+    outgoing: Vec<Message<SharedPayload>>,
     /// On the leader: the number of entries that all replicas had applied at the last compaction.
     trimmed: u64,
 }
@@ -45,7 +41,7 @@ pub(crate) fn cluster(cell: Cell) -> RoundCluster<OmniReplica> {
 }
 
 impl OmniReplica {
-    fn send(&mut self, network: &mut Network<Message<OmniCommand>>) {
+    fn send(&mut self, network: &mut Network<Message<SharedPayload>>) {
         self.node.take_outgoing_messages(&mut self.outgoing);
         self.outgoing.drain(..).for_each(|message| network.send(message.get_receiver() as usize - 1, message));
     }
@@ -56,18 +52,17 @@ impl OmniReplica {
             return;
         }
         for entry in self.node.read_decided_suffix(from).unwrap() {
-            let LogEntry::Decided(OmniCommand(payload)) = entry else { panic!("{entry:?}") };
+            let LogEntry::Decided(SharedPayload(payload)) = entry else { panic!("{entry:?}") };
             self.applied.apply(&payload);
         }
     }
 }
 
 impl RoundReplica for OmniReplica {
-    type Message = Message<OmniCommand>;
+    type Message = Message<SharedPayload>;
 
-    fn propose(&mut self, batch: Vec<Bytes>, _: &mut Network<Self::Message>) {
-        // The next round sends them, together with the responses to the other replicas.
-        batch.into_iter().for_each(|payload| self.node.append(OmniCommand(payload)).unwrap());
+    fn propose(&mut self, batch: Vec<Bytes>) {
+        batch.into_iter().for_each(|payload| self.node.append(SharedPayload(payload)).unwrap());
     }
 
     fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
@@ -78,6 +73,10 @@ impl RoundReplica for OmniReplica {
 
     fn applied(&self) -> u64 {
         self.applied.count()
+    }
+
+    fn log_start(&self) -> u64 {
+        self.node.get_compacted_idx() as u64
     }
 
     fn tick(cluster: &mut RoundCluster<Self>) {
@@ -97,4 +96,4 @@ impl RoundReplica for OmniReplica {
     }
 }
 
-impl SerdeMessage for Message<OmniCommand> {}
+impl SerdeMessage for Message<SharedPayload> {}

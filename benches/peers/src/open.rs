@@ -14,12 +14,12 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT};
-use crate::codec;
+use crate::codec::{Loopback, SharedPayload};
 
 mod storage;
 
@@ -27,13 +27,10 @@ use storage::{OpenraftLog, OpenraftMachine};
 
 openraft::declare_raft_types!(
     /// Type parameters of openraft.
-    pub(crate) Types: D = OpenraftCommand, R = ()
+    pub(crate) Types: D = SharedPayload, R = ()
 );
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct OpenraftCommand(Bytes);
-
-impl fmt::Display for OpenraftCommand {
+impl fmt::Display for SharedPayload {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} bytes", self.0.len())
     }
@@ -43,6 +40,7 @@ pub(crate) struct Openraft {
     runtime: Runtime,
     leader: Raft<Types, OpenraftMachine>,
     applied: Vec<Arc<Mutex<Applied>>>,
+    logs: Vec<OpenraftLog>,
     wires: Arc<Wires>,
 }
 
@@ -68,13 +66,13 @@ impl Openraft {
         });
         let wires = Arc::new(Wires { encoded: cell.encoded, ..Wires::default() });
         let applied: Vec<_> = (0..cell.replicas).map(|_| Arc::new(Mutex::new(Applied::new(cell)))).collect();
+        let logs: Vec<_> = (0..cell.replicas).map(|_| OpenraftLog::default()).collect();
         let leader = runtime.block_on(async {
             let mut replicas = Vec::new();
-            for (id, applied) in (0..).zip(&applied) {
+            for (id, applied, log) in itertools::izip!(0.., &applied, &logs) {
                 let machine = OpenraftMachine::new(Arc::clone(applied));
                 let network = ConnectionFactory(Arc::clone(&wires));
-                replicas
-                    .push(Raft::new(id, Arc::clone(&config), network, OpenraftLog::default(), machine).await.unwrap());
+                replicas.push(Raft::new(id, Arc::clone(&config), network, log.clone(), machine).await.unwrap());
             }
             let leader = replicas[0].clone();
             assert!(wires.replicas.set(replicas).is_ok());
@@ -86,7 +84,7 @@ impl Openraft {
             leader.wait(None).applied_index_at_least(Some(1), "its first entry is committed").await.unwrap();
             leader
         });
-        Self { runtime, leader, applied, wires }
+        Self { runtime, leader, applied, logs, wires }
     }
 }
 
@@ -95,7 +93,7 @@ impl BenchCluster for Openraft {
         self.runtime.block_on(async {
             for payload in batch {
                 // Do not wait for the response: the replicas count the applied entries.
-                self.leader.client_write_ff(OpenraftCommand(payload), None).await.unwrap();
+                self.leader.client_write_ff(SharedPayload(payload), None).await.unwrap();
             }
         });
     }
@@ -112,6 +110,10 @@ impl BenchCluster for Openraft {
         self.applied.iter().map(|applied| applied.lock().unwrap().count()).min().unwrap_or_default()
     }
 
+    fn log_starts(&self) -> Vec<u64> {
+        self.logs.iter().map(OpenraftLog::first_index).collect()
+    }
+
     fn messages(&self) -> u64 {
         self.wires.messages.load(Ordering::Relaxed)
     }
@@ -122,6 +124,7 @@ struct ConnectionFactory(Arc<Wires>);
 struct OpenraftConnection {
     wires: Arc<Wires>,
     to: u64,
+    loopback: Loopback,
 }
 
 impl OpenraftConnection {
@@ -130,9 +133,9 @@ impl OpenraftConnection {
     }
 
     /// Counts a message, and encodes and decodes it if required.
-    fn sent<T: Serialize + DeserializeOwned>(&self, message: T) -> T {
+    fn sent<T: Serialize + DeserializeOwned>(&mut self, message: T) -> T {
         self.wires.messages.fetch_add(1, Ordering::Relaxed);
-        if self.wires.encoded { codec::round_trip(&message) } else { message }
+        if self.wires.encoded { self.loopback.round_trip(&message) } else { message }
     }
 }
 
@@ -140,7 +143,7 @@ impl RaftNetworkFactory<Types> for ConnectionFactory {
     type Network = OpenraftConnection;
 
     async fn new_client(&mut self, target: u64, _: &BasicNode) -> OpenraftConnection {
-        OpenraftConnection { wires: Arc::clone(&self.0), to: target }
+        OpenraftConnection { wires: Arc::clone(&self.0), to: target, loopback: Loopback::default() }
     }
 }
 
@@ -152,14 +155,17 @@ impl RaftNetworkV2<Types> for OpenraftConnection {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        let result = self.target().append_entries(self.sent(request)).await.unwrap();
+        let request = self.sent(request);
+        let result = self.target().append_entries(request).await.unwrap();
         // Only this form of the result has an encoding.
         let response: StreamAppendResult<Types> = result.map_err(Into::into);
         Ok(self.sent(response).map_err(Into::into))
     }
 
     async fn vote(&mut self, vote: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.sent(self.target().vote(self.sent(vote)).await.unwrap()))
+        let vote = self.sent(vote);
+        let response = self.target().vote(vote).await.unwrap();
+        Ok(self.sent(response))
     }
 
     async fn full_snapshot(

@@ -45,10 +45,14 @@ pub(crate) fn cluster(cell: Cell, chained: bool) -> RoundCluster<RaftCoreReplica
 }
 
 impl RaftCoreReplica {
-    /// Steps a node with an event, and with the events that result from its actions.
     fn step(&mut self, event: impl Into<Event>, network: &mut Network<Message>) {
         self.node.step_into(event, &mut self.actions);
-        loop {
+        self.settle(network);
+    }
+
+    /// Performs the pending actions, and steps the node with the resulting events until no action is left.
+    fn settle(&mut self, network: &mut Network<Message>) {
+        while !self.actions.is_empty() {
             let (written, applied) = self.perform(network);
             if let Some(write) = written {
                 self.node.step_into(Event::Persisted(write), &mut self.actions);
@@ -58,9 +62,6 @@ impl RaftCoreReplica {
                 if let Some(snapshot) = self.compact() {
                     self.node.step_into(snapshot, &mut self.actions);
                 }
-            }
-            if self.actions.is_empty() {
-                return;
             }
         }
     }
@@ -124,7 +125,7 @@ impl RaftCoreReplica {
 impl RoundReplica for RaftCoreReplica {
     type Message = Message;
 
-    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>) {
+    fn propose(&mut self, batch: Vec<Bytes>) {
         let payloads = if self.chained {
             let mut block = Batch::default();
             assert!(batch.iter().all(|payload| block.push(payload)));
@@ -132,15 +133,20 @@ impl RoundReplica for RaftCoreReplica {
         } else {
             batch
         };
-        self.step(Event::Propose(payloads), network);
+        self.node.step_into(Event::Propose(payloads), &mut self.actions);
     }
 
     fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
-        inbox.for_each(|message| self.step(message, network));
+        inbox.for_each(|message| self.node.step_into(message, &mut self.actions));
+        self.settle(network);
     }
 
     fn applied(&self) -> u64 {
         self.applied.count()
+    }
+
+    fn log_start(&self) -> u64 {
+        self.node.storage().first_index().0
     }
 
     fn tick(cluster: &mut RoundCluster<Self>) {

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::storage::MemStorage;
-use raft::{Config, RawNode, StateRole};
+use raft::{Config, RawNode, StateRole, Storage as _};
 use slog::{Discard, Logger, o};
 
 use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT};
+use crate::frame::{self, ReceiveBuffer};
 use crate::network::{Network, NetworkMessage, RoundCluster, RoundReplica};
 
 pub(crate) struct RaftRsReplica {
@@ -86,14 +87,13 @@ fn apply(applied: &mut Applied, entries: Vec<Entry>) -> u64 {
 impl RoundReplica for RaftRsReplica {
     type Message = Message;
 
-    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>) {
+    fn propose(&mut self, batch: Vec<Bytes>) {
         let entries = batch.into_iter().map(|data| Entry { data, ..Entry::default() });
         if self.is_tuned {
             self.propose_entries(entries.collect());
         } else {
             entries.for_each(|entry| self.propose_entries(vec![entry]));
         }
-        self.ready(network);
     }
 
     fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
@@ -105,30 +105,25 @@ impl RoundReplica for RaftRsReplica {
         self.applied.count()
     }
 
+    fn log_start(&self) -> u64 {
+        self.node.store().first_index().unwrap()
+    }
+
     fn tick(cluster: &mut RoundCluster<Self>) {
         cluster.replicas[0].node.tick();
         cluster.replicas[0].ready(&mut cluster.network);
     }
 }
 
-/// Protobuf messages, each after its length. Decoded payloads share the received buffer.
+/// One protobuf message per frame. Decoded payloads share the receive buffer.
 impl NetworkMessage for Message {
-    type Reader = ();
+    type Reader = ReceiveBuffer;
 
     fn write(&self, stream: &mut Vec<u8>) {
-        let start = stream.len();
-        stream.extend_from_slice(&[0; 4]);
-        self.write_to_vec(stream).unwrap();
-        let length = (stream.len() - start - 4) as u32;
-        stream[start..start + 4].copy_from_slice(&length.to_le_bytes());
+        frame::write(stream, |content| self.write_to_vec(content).unwrap());
     }
 
-    fn read((): &mut (), stream: &[u8], inbox: &mut Vec<Self>) {
-        let mut received = Bytes::copy_from_slice(stream);
-        while !received.is_empty() {
-            let length = received.split_to(4);
-            let length = u32::from_le_bytes(length[..].try_into().unwrap());
-            inbox.push(Self::parse_from_carllerche_bytes(&received.split_to(length as usize)).unwrap());
-        }
+    fn read(buffer: &mut ReceiveBuffer, stream: &[u8], inbox: &mut Vec<Self>) {
+        inbox.extend(buffer.receive(stream).map(|content| Self::parse_from_carllerche_bytes(&content).unwrap()));
     }
 }

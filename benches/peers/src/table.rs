@@ -19,6 +19,7 @@ pub(crate) struct Row {
     pub(crate) ratio: Option<f64>,
     pub(crate) messages: f64,
     pub(crate) allocations: f64,
+    pub(crate) faults: f64,
     pub(crate) passes: Vec<f64>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) fn compare(rows: &mut [Row]) {
 pub(crate) fn text(rows: &[Row]) -> String {
     let mut text = String::from(
         "For each batch size: CPU time per entry in ns, summed over all replicas; speed relative to the fastest other library\n\
-         (x); messages and allocations per entry.\n",
+         (x); messages, allocations and page faults per entry.\n",
     );
     let batches = rows.iter().map(|row| row.cell.batch).unique().collect_vec();
     for block in rows.chunk_by(|one, next| one.cell == Cell { batch: one.cell.batch, ..next.cell }) {
@@ -56,14 +57,15 @@ fn heading(text: &mut String, cell: Cell, batches: &[usize]) {
     let how = if encoded { ", encoded" } else { "" };
     let _ = write!(text, "\n{replicas} replicas, {payload} B{how}\n{:13}", "");
     for batch in batches {
-        let _ = write!(text, " | {:>9} {:>5} {:>6} {:>6}", format!("batch {batch}"), "x", "msg", "alloc");
+        let _ =
+            write!(text, " | {:>9} {:>5} {:>6} {:>6} {:>6}", format!("batch {batch}"), "x", "msg", "alloc", "faults");
     }
     text.push('\n');
 }
 
 fn figures(row: &Row) -> String {
     let ratio = row.ratio.map_or_else(|| String::from("-"), |ratio| format!("{ratio:.2}"));
-    format!(" | {:9.0} {ratio:>5} {:6.3} {:6.2}", row.nanoseconds, row.messages, row.allocations)
+    format!(" | {:9.0} {ratio:>5} {:6.3} {:6.2} {:6.3}", row.nanoseconds, row.messages, row.allocations, row.faults)
 }
 
 #[cfg(test)]
@@ -72,7 +74,17 @@ mod tests {
 
     fn row(peer: &'static str, is_library: bool, nanoseconds: f64) -> Row {
         let cell = Cell { replicas: 3, batch: 1, payload: 16, encoded: false };
-        Row { cell, peer, is_library, nanoseconds, ratio: None, messages: 4.0, allocations: 3.0, passes: Vec::new() }
+        Row {
+            cell,
+            peer,
+            is_library,
+            nanoseconds,
+            ratio: None,
+            messages: 4.0,
+            allocations: 3.0,
+            faults: 0.0,
+            passes: Vec::new(),
+        }
     }
 
     #[test]

@@ -10,8 +10,9 @@ use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, Raf
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StoredMembership};
 
-use super::{OpenraftCommand, Types};
+use super::Types;
 use crate::cluster::Applied;
+use crate::codec::SharedPayload;
 
 #[derive(Clone, Default)]
 pub(super) struct OpenraftLog(Arc<Mutex<OpenraftLogData>>);
@@ -25,6 +26,10 @@ struct OpenraftLogData {
 }
 
 impl OpenraftLog {
+    pub(super) fn first_index(&self) -> u64 {
+        self.kept().first
+    }
+
     fn kept(&self) -> MutexGuard<'_, OpenraftLogData> {
         self.0.lock().unwrap()
     }
@@ -133,7 +138,7 @@ impl RaftStateMachine<Types> for OpenraftMachine {
         // No proposal waits for a response.
         while let Some((entry, _)) = entries.try_next().await? {
             match entry.payload {
-                EntryPayload::Normal(OpenraftCommand(payload)) => self.applied.lock().unwrap().apply(&payload),
+                EntryPayload::Normal(SharedPayload(payload)) => self.applied.lock().unwrap().apply(&payload),
                 EntryPayload::Membership(members) => {
                     self.meta.last_membership = StoredMembership::new(Some(entry.log_id), members);
                 }
