@@ -319,9 +319,13 @@ fn n5_replies_to_a_pipeline_of_large_reads_are_sent_in_parts() {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.write_all("GET k\r\n".repeat(200).as_bytes()).unwrap();
+    socket.write_all("SET a 1\r\nGET k\r\n".repeat(200).as_bytes()).unwrap();
     // The end of the input must not discard replies.
     socket.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(std::io::copy(&mut socket, &mut std::io::sink()).unwrap(), 200 * 1_000_012);
+    assert_eq!(
+        std::io::copy(&mut socket, &mut std::io::sink()).unwrap(),
+        400 * 1_000_012 + 200 * "+OK\r\n".len() as u64
+    );
     assert!(memory_kib(&cluster) < before + 64 * 1024);
 }
 

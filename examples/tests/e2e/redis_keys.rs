@@ -164,6 +164,52 @@ fn p6_pipelined_writes_succeed_although_they_are_too_much_work_together() {
     assert_eq!(cmd("STRLEN").arg("k").query(&mut redis), Ok((1 << 20) + 10));
 }
 
+#[test]
+fn pipelined_writes_share_a_commit_with_the_reads_between_them() {
+    let (cluster, mut redis) = single_server();
+    let replies = replies_to(
+        &mut redis,
+        "GETSET a 1; GET a; INCRBYFLOAT a 0.5; MGET a b; GETEX a EX 100; TTL a; INCRBYFLOAT a x; STRLEN a; \
+         SET b 7 GET; GETRANGE b 0 0; GETDEL a; EXISTS a b; TYPE a; SET c 1; GET c; KEYS *; GETDEL b",
+    );
+    let expected = r#"nil "1" "1.5" ["1.5" nil] "1.5" 100 ERR 3 nil "7" "1.5" 1 none OK "1" ["b" "c"] "7""#;
+    assert_eq!(replies, expected);
+    // A new store has revision 1. Only `KEYS` has ended a group.
+    assert_eq!(cluster.client(1, &["history"]).ok()["revision"], 3);
+}
+
+#[test]
+fn p6_pipelined_commands_succeed_although_their_replies_are_too_large_together() {
+    let (_cluster, mut redis) = single_server();
+    let large = |byte: u8| vec![byte; 1 << 20];
+    let mut commands = pipe();
+    let mut expected = Vec::new();
+    for key in 0..5 {
+        cmd("SET").arg(key).arg(large(key)).exec(&mut redis).unwrap();
+        commands.get(key).getset(key, "new").get(key);
+        expected.extend([large(key), large(key), b"new".to_vec()]);
+    }
+    assert!(commands.query::<Vec<Vec<u8>>>(&mut redis).unwrap() == expected);
+}
+
+/// Sends the commands as one pipeline. Returns their replies, and of each error only its code.
+fn replies_to(redis: &mut Connection, commands: &str) -> String {
+    fn text(value: &Value) -> String {
+        match value {
+            Value::Nil => "nil".into(),
+            Value::Okay => "OK".into(),
+            Value::Int(number) => number.to_string(),
+            Value::SimpleString(text) => text.clone(),
+            Value::BulkString(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
+            Value::Array(items) => format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(" ")),
+            Value::ServerError(error) => error.code().into(),
+            other => panic!("{other:?}"),
+        }
+    }
+    redis.send_packed_command(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes()).unwrap();
+    commands.split("; ").map(|_| text(&redis.recv_response().unwrap())).collect::<Vec<_>>().join(" ")
+}
+
 /// For the test of rolling upgrades, before the activation.
 pub fn assert_transactions_work(port: u16) {
     let [one, other] = &mut [port; 2].map(|port| connect(port).unwrap());

@@ -53,6 +53,8 @@ fn a_redis_user_has_its_own_keys_and_cursors() {
     let cluster = start();
     let pipeline = "set own1 1; set hidden 1; set own2 2; get own1; get hidden; get own2; keys own1*";
     assert_eq!(replies(&cluster, "ann", pipeline), "+OK -NOPERM +OK $1 1 -NOPERM $1 2 *1 $4 own1");
+    let between_writes = "set own1 1; get hidden; get own1; getset hidden 1; set own2 2";
+    assert_eq!(replies(&cluster, "ann", between_writes), "+OK -NOPERM $1 1 -NOPERM +OK");
     assert_eq!(replies(&cluster, "ann", &format!("mget {}hidden", "own ".repeat(1100))), "-NOPERM");
 
     let page = replies(&cluster, "ann", "scan 0 match own* count 2");

@@ -76,6 +76,9 @@ fn d17_the_quota_refuses_each_write_that_adds_data_and_no_delete() {
         let metrics = std::io::read_to_string(http(port, "GET /metrics", "", "").unwrap()).unwrap();
         metrics.contains("raft_growth_is_refused 1") && metrics.contains("raft_state_quota_bytes 2097152")
     });
+    redis.send_packed_command(&pipe().set(9, 9).exists(0).set(9, 9).get_packed_pipeline()).unwrap();
+    let replies = [(); 3].map(|()| redis.recv_response().unwrap());
+    assert!(matches!(replies, [Value::ServerError(_), Value::Int(1), Value::ServerError(_)]), "{replies:?}");
     let pipeline = pipe().del(9).set(9, 9).del(0).get_packed_pipeline();
     redis.send_packed_command(&pipeline).unwrap();
     let replies = [(); 3].map(|()| redis.recv_response().unwrap());

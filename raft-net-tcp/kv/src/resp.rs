@@ -6,7 +6,8 @@
 //! 1. `parser.rs` splits the received bytes into commands.
 //! 2. `command_table.rs` selects a function in `command/`, which translates the command into operations (`SET k v`
 //!    becomes a `Put`) or queries (`GET k`).
-//! 3. `connection/pipelines.rs` groups consecutive writes into one transaction, and consecutive reads into one query.
+//! 3. `connection/pipelines.rs` groups consecutive reads into one query, and `connection/write_groups.rs` groups writes
+//!    and the reads between them into one transaction.
 //! 4. `store.rs` submits the transaction to the server, which applies it exactly once.
 //! 5. `command/write.rs` and `command/read.rs` turn the outcomes into replies.
 //!

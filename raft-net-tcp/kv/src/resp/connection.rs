@@ -1,8 +1,8 @@
 //! The task that serves one Redis client: it receives bytes, parses commands, executes them, and sends the replies.
 //!
-//! A client may *pipeline*: send many commands without waiting for their replies. Consecutive writes, or consecutive
-//! reads, are then executed as one *pipeline*, which needs only one request to the store (`pipelines.rs`). A pipeline
-//! starts only after the previous one is complete, so a client reads its own writes.
+//! A client may *pipeline*: send many commands without waiting for their replies. Consecutive reads (`pipelines.rs`),
+//! or writes with the reads between them (`write_groups.rs`), are then executed as one *pipeline*, which needs only one
+//! request to the store. A pipeline starts only after the previous one is complete, so a client reads its own writes.
 //!
 //! ```text
 //!   socket ──> (read_ahead) ──> parser ──> pipeline ──> store ──> replies ──> socket
@@ -46,6 +46,7 @@ mod command_log;
 mod login;
 mod pipelines;
 mod transactions;
+mod write_groups;
 
 /// The state of one connection.
 pub(super) struct RedisConnection {
@@ -307,7 +308,7 @@ impl RedisConnection {
             // Between `MULTI` and `EXEC`, commands are only queued. As in Redis, `QUIT` takes effect at once.
             Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),
             Ok(RedisCommand::Read(first)) => self.read(first).await?,
-            Ok(RedisCommand::Write(first)) => self.write(first).await,
+            Ok(RedisCommand::Write(first)) => self.write(first).await?,
             Ok(RedisCommand::Server(spec, words)) => {
                 Box::pin(self.execute_on_server(spec, &words)).await;
                 if is_quit {

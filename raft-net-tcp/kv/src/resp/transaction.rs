@@ -220,6 +220,12 @@ pub(super) fn only_queries(operations: &[Operation]) -> Option<OneOrMore<&KvQuer
     operations.iter().map(|it| if let Operation::Read { query, .. } = it { Some(&**query) } else { None }).collect()
 }
 
+/// Returns the replies to the reads among these outcomes.
+pub(super) fn query_replies(outcomes: impl IntoIterator<Item = OperationOutcome>) -> OneOrMore<QueryReply> {
+    let reply = |outcome| if let OperationOutcome::Read { reply, .. } = outcome { Some(reply) } else { None };
+    outcomes.into_iter().filter_map(reply).collect()
+}
+
 /// Returns the outcomes that the state machine would give for a transaction that only reads. `replies` answer its first
 /// queries, which include those for the watched keys.
 pub(super) fn outcome_of_reads(operations: &[Operation], replies: Vec<QueryReply>) -> Outcomes {

@@ -75,6 +75,13 @@ impl ReadCommand {
         }
     }
 
+    /// Whether this command may share a transaction with the pipelined writes around it. That's limited to lookups of
+    /// the keys that it names, because every server repeats them.
+    pub(in crate::resp) const fn can_be_grouped(&self) -> bool {
+        use ReadReplyForm::{Count, Expiry, Length, Part, Type, Value, Values};
+        matches!(self.form, Value | Values | Length | Part(..) | Count | Type | Expiry(_))
+    }
+
     /// Whether forming the reply can take a few milliseconds. The connection then yields, so that other tasks can run.
     pub(in crate::resp) const fn is_slow(&self) -> bool {
         use ReadReplyForm::{Keys, Lcs, Page};

@@ -77,11 +77,10 @@ pub(super) fn only_if(
 impl WriteCommand {
     /// Whether this command may share a transaction with the pipelined writes around it.
     ///
-    /// A `CAS` that does not swap would undo the group. The values that a transaction returns are limited in total. And
-    /// a flush can delete any number of keys only if no later operation may abort the transaction.
+    /// A `CAS` that does not swap would undo the group. And a flush can delete any number of keys only if no later
+    /// operation may abort the transaction.
     pub(in crate::resp) const fn can_be_grouped(&self) -> bool {
-        use WriteReplyForm::{Flush, NewValue, OldValue, Swap};
-        !matches!(self.form, Swap | OldValue | NewValue | Flush)
+        !matches!(self.form, WriteReplyForm::Swap | WriteReplyForm::Flush)
     }
 
     /// Whether the command may add data, so that a full store refuses it.

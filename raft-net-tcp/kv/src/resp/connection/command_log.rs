@@ -26,7 +26,12 @@ impl RedisConnection {
     }
 
     /// Logs the writes of a group, unless they are ordinary.
-    pub(super) fn log_writes(&self, writes: &[WriteCommand], duration: Duration, error: Option<&LocalError>) {
+    pub(super) fn log_writes<'a>(
+        &self,
+        writes: impl Iterator<Item = &'a WriteCommand>,
+        duration: Duration,
+        error: Option<&LocalError>,
+    ) {
         let request = Request { duration, denial: error.and_then(LocalError::denial), ..Request::default() };
         // The limit of a transaction keeps a write from being large, so one check serves the whole group.
         if !request.is_ordinary() {

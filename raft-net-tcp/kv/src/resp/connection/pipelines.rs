@@ -1,34 +1,37 @@
-//! Executes the commands of a Redis connection in pipelines: consecutive reads as one query, and consecutive
-//! writes as one transaction.
+//! Executes consecutive reads of a Redis connection as one query. `write_groups.rs` does the same for writes.
 //!
-//! One command at a time, each write would wait for its own commit, and each read for its own confirmation by the
-//! leader. A pipeline pays that once. It takes only the commands that have already arrived, so it adds no delay.
+//! One command at a time, each read would wait for its own confirmation by the leader. A pipeline pays that once. It
+//! takes only the commands that have already arrived, so it adds no delay.
 //!
 //! The client must not notice this grouping. If the store refuses a pipeline because of one command, the pipeline is
 //! split, so that the others still succeed.
 
-use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use raft_kv::store::{KeyRange, KvQuery, QUERIES_MAX, QueryReply, RangePage, RangeQuery, TRANSACTION_BYTES_MAX, Value};
+use raft_kv::store::{KeyRange, KvQuery, QUERIES_MAX, QueryReply, RangePage, RangeQuery, Value};
 use tokio::task::yield_now;
 
 use super::{ConnectionClosed, RedisConnection};
-use crate::local::{Consistency, LocalError};
-use crate::resp::command::{ReadCommand, RedisCommand, UNEXPECTED_REPLY, WriteCommand, key_name};
+use crate::local::Consistency;
+use crate::resp::command::{ReadCommand, RedisCommand, UNEXPECTED_REPLY, key_name};
 use crate::resp::glob::Glob;
 use crate::resp::reply_buffer::ReplyBuffer;
-use crate::resp::store::{error_reply, is_invalid, lacks_permission, lacks_space};
+use crate::resp::store::{error_reply, lacks_permission};
 
 impl RedisConnection {
     /// Executes `first` and the reads that follow it, and appends their replies.
+    pub(super) async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
+        let reads = self.group_reads(first);
+        self.execute_reads(&reads).await
+    }
+
+    /// Executes these reads, and appends their replies.
     ///
     /// A response of the store has a limited size, and may answer only the first queries. The others are then sent
     /// again.
-    pub(super) async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
-        let mut reads = self.group_reads(first);
+    pub(super) async fn execute_reads(&mut self, mut reads: &[ReadCommand]) -> Result<(), ConnectionClosed> {
         let mut group_size = reads.len();
-        while let Some(first) = reads.front() {
+        while let [first, others @ ..] = reads {
             let start = Instant::now();
             let queries = reads.iter().take(group_size).flat_map(|read| &read.queries).take(QUERIES_MAX);
             let replies = match self.reserve_pipeline() {
@@ -43,14 +46,14 @@ impl RedisConnection {
                     if group_size == 1 {
                         self.log_read(&first.queries, 0, duration, Some(&error));
                         self.replies.error(&error_reply(&error));
-                        reads.pop_front();
+                        reads = others;
                     }
                     group_size = 1;
                     continue;
                 }
                 // Any other error, such as a missing leader, fails all remaining reads.
                 Err(error) => {
-                    for read in &reads {
+                    for read in reads {
                         self.log_read(&read.queries, 0, duration, Some(&error));
                         self.replies.error(&error_reply(&error));
                     }
@@ -63,15 +66,17 @@ impl RedisConnection {
                 let mut values = ReplyBuffer::default();
                 let count = Box::pin(self.read_in_parts(first, &mut values)).await;
                 self.reply_with_array(first, count, values, start);
-                reads.pop_front();
+                reads = others;
                 self.flush().await?;
                 continue;
             }
 
             // Reply to each command whose queries were all answered.
             let mut rest = &replies[..];
-            while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
-                let own = rest.split_off(..read.queries.len()).unwrap_or_default();
+            while let [read, others @ ..] = reads
+                && let Some(own) = rest.split_off(..read.queries.len())
+            {
+                reads = others;
                 if let (Some(pattern), [KvQuery::Range(query)], [QueryReply::Range(slice)]) =
                     (read.keys_pattern(), &read.queries[..], own)
                 {
@@ -79,11 +84,9 @@ impl RedisConnection {
                     let mut names = ReplyBuffer::default();
                     let count =
                         Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone(), &mut names)).await;
-                    self.reply_with_array(&read, count, names, start);
+                    self.reply_with_array(read, count, names, start);
                 } else {
-                    let before = self.replies.unwritten().len();
-                    read.reply(own, &self.cursors, &mut self.replies);
-                    self.log_read(&read.queries, self.replies.unwritten().len() - before, duration, None);
+                    self.reply_to_read(read, own, duration);
                 }
                 if read.is_slow() {
                     yield_now().await;
@@ -100,16 +103,23 @@ impl RedisConnection {
         Ok(())
     }
 
+    /// Appends the reply to a command whose queries were all answered, and logs it.
+    pub(super) fn reply_to_read(&mut self, read: &ReadCommand, replies: &[QueryReply], duration: Duration) {
+        let before = self.replies.unwritten().len();
+        read.reply(replies, &self.cursors, &mut self.replies);
+        self.log_read(&read.queries, self.replies.unwritten().len() - before, duration, None);
+    }
+
     /// Returns `first` and the reads that directly follow it, as many as fit into one request.
-    fn group_reads(&mut self, first: ReadCommand) -> VecDeque<ReadCommand> {
+    fn group_reads(&mut self, first: ReadCommand) -> Vec<ReadCommand> {
         let mut count = first.weight();
-        let mut reads = VecDeque::from([first]);
+        let mut reads = vec![first];
         // The parser repeats an error, so the next pipeline reports it.
         while let Ok(Some(command)) = self.next_command() {
             match command {
                 RedisCommand::Read(read) if count.saturating_add(read.weight()) <= QUERIES_MAX => {
                     count = count.saturating_add(read.weight());
-                    reads.push_back(read);
+                    reads.push(read);
                 }
                 other => {
                     self.next_command = Some(other);
@@ -210,84 +220,8 @@ impl RedisConnection {
             };
         }
     }
-
-    /// Executes `first` and the writes that follow it, and appends their replies.
-    pub(super) async fn write(&mut self, first: WriteCommand) {
-        let writes = self.group_writes(first);
-        if let Err(error) = self.apply_writes(&writes).await {
-            Box::pin(self.split_or_fail_writes(&writes, error)).await;
-        }
-    }
-
-    /// Returns `first` and the writes that directly follow it, as many as fit into one transaction.
-    fn group_writes(&mut self, first: WriteCommand) -> Vec<WriteCommand> {
-        let mut count = first.operations.len();
-        let mut bytes = first.bytes();
-        let can_be_grouped = first.can_be_grouped();
-        let mut writes = vec![first];
-        while can_be_grouped && let Ok(Some(command)) = self.next_command() {
-            match command {
-                RedisCommand::Write(write)
-                    if write.can_be_grouped()
-                        && count.saturating_add(write.operations.len()) <= GROUPED_OPERATIONS_MAX
-                        && bytes.saturating_add(write.bytes()) <= TRANSACTION_BYTES_MAX =>
-                {
-                    count = count.saturating_add(write.operations.len());
-                    bytes = bytes.saturating_add(write.bytes());
-                    writes.push(write);
-                }
-                other => {
-                    self.next_command = Some(other);
-                    break;
-                }
-            }
-        }
-        writes
-    }
-
-    /// Applies the writes as one transaction, and appends their replies. After an error, it has appended none.
-    async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
-        self.reserve_pipeline()?;
-        let start = Instant::now();
-        let outcomes = self.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await;
-        // An invalid or denied group is split and retried, which finds the commands that deserve a line.
-        if writes.len() == 1 || !outcomes.as_ref().is_err_and(is_invalid) {
-            self.log_writes(writes, start.elapsed(), outcomes.as_ref().err());
-        }
-
-        let outcomes = outcomes?;
-        let mut rest = &outcomes[..];
-        for write in writes {
-            let own = rest.split_off(..write.operations.len()).unwrap_or_default();
-            write.reply(own, &mut self.replies);
-        }
-        Ok(())
-    }
-
-    /// Handles a group of writes that has failed. If some of them may succeed without the others, retries each half of
-    /// the group. Otherwise replies to all with the error.
-    async fn split_or_fail_writes(&mut self, writes: &[WriteCommand], error: LocalError) {
-        // With these errors nothing was applied, so a retry is safe. An invalid group may be due to one command, or to
-        // the total work. And a full store must still accept the deletes in a group (fault D17).
-        let some_may_pass = is_invalid(&error) || (lacks_space(&error) && !writes.iter().all(WriteCommand::may_grow));
-        if writes.len() > 1 && some_may_pass {
-            for half in writes.chunks(writes.len().div_ceil(2)) {
-                if let Err(error) = self.apply_writes(half).await {
-                    Box::pin(self.split_or_fail_writes(half, error)).await;
-                }
-            }
-            return;
-        }
-
-        let reply = error_reply(&error);
-        writes.iter().for_each(|_| self.replies.error(&reply));
-    }
 }
 
 /// Limits the reply to `KEYS` or to a large `MGET`, which is built in memory as a whole. It is a quarter of the default
 /// budget of all clients.
 const REPLY_BYTES_MAX: usize = 64 << 20;
-
-/// Limits a group of writes, because the store applies a transaction without a pause. This number of operations takes
-/// about a millisecond.
-const GROUPED_OPERATIONS_MAX: usize = 1024;

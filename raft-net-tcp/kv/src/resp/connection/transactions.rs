@@ -17,7 +17,7 @@ use crate::local::request_log::Request;
 use crate::local::{Consistency, LocalError};
 use crate::resp::command::{RedisCommand, UNEXPECTED_REPLY};
 use crate::resp::store::error_reply;
-use crate::resp::transaction::{RedisTransaction, TransactionCommand};
+use crate::resp::transaction::{RedisTransaction, TransactionCommand, query_replies};
 
 impl RedisConnection {
     /// Executes one of these commands, and appends its reply. The effect depends on whether `MULTI` has opened a
@@ -119,11 +119,7 @@ impl RedisConnection {
         match command {
             RedisCommand::Write(write) => write.reply(&outcomes, &mut self.replies),
             RedisCommand::Read(read) => {
-                let replies = outcomes.into_iter().filter_map(|outcome| match outcome {
-                    OperationOutcome::Read { reply, .. } => Some(reply),
-                    _ => None,
-                });
-                read.reply(&replies.collect::<Vec<_>>(), &self.cursors, &mut self.replies);
+                read.reply(&query_replies(outcomes), &self.cursors, &mut self.replies);
                 if read.is_slow() {
                     yield_now().await;
                 }
