@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_kv::store::{Condition, Expiry, Key, KeyRange, Operation, RangeQuery, Value};
+use raft_kv::literal::Literal;
+use raft_kv::store::{Comparison, Condition, Expiry, Field, Key, KeyRange, Operation, RangeQuery, Value};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{Client, ClientError, ClientOptions};
 
@@ -42,6 +43,29 @@ fn connect(cluster: &Cluster) -> KvClient {
     options.cluster = "example".into();
     options.deadline = Duration::from_secs(30);
     KvClient::new(Client::new([(Client::ANY_SERVER, cluster.address(1))], options))
+}
+
+#[tokio::test]
+async fn a_transaction_compares_more_values_than_one_request_can_read() {
+    let cluster = Cluster::start(1);
+    let mut client = connect(&cluster);
+    let key = |number: usize| Key::of_bytes(number.to_string().as_bytes());
+    let value = |text: String| Value::from(&Literal::parse(&text).unwrap());
+    // There are more keys than a request may have, and the first response ends early because of the large value.
+    let padding = |number| "x".repeat(if number == 3 { 500_000 } else { 0 });
+    let puts = (0..1500).map(|n| Operation::put(key(n), value(format!("[{n}, '{}']", padding(n)))));
+    client.transaction(vec![], puts.collect(), vec![]).await.unwrap();
+
+    let equals_float = |n| {
+        let constant = Field::Value(value(format!("[{n}.0, '{}']", padding(n))));
+        Condition::new(&key(n).canonical, Comparison::Equal, constant)
+    };
+    let conditions: Vec<_> = (0..1500).map(equals_float).collect();
+    let change_last = vec![Operation::put(key(1499), value("0".into()))];
+    for (otherwise, holds) in [(vec![], true), (vec![], false), (change_last.clone(), false)] {
+        let outcome = client.transaction(conditions.clone(), change_last.clone(), otherwise).await.unwrap();
+        assert_eq!(outcome.value.holds, holds);
+    }
 }
 
 #[tokio::test]

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::internals::DataSummary;
 use raft_kv::store::{
-    Expiry, Key, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
-    RangePage, RangeQuery, StoreStatus, Value,
+    Expiry, InlineList, Key, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, Operations, Outcomes,
+    QueryReply, RangePage, RangeQuery, StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
@@ -202,11 +202,22 @@ impl KvClient {
         query: &KvQuery,
         found: impl FnOnce(QueryReply) -> Option<T>,
     ) -> Result<ClientResponse<T>, KvError> {
-        let response = self.client.query(&query.encode()).await?;
-        match QueryReply::decode(&response.value) {
-            Ok(QueryReply::Malformed { what }) => Err(ClientError::Malformed { what: what.into_owned() }.into()),
-            Ok(QueryReply::Failed(error)) => Err(error.into()),
-            reply => select(response, |_| reply.ok().and_then(found)),
+        select(self.query_all(query.into()).await?, |mut replies| replies.pop().and_then(found))
+    }
+
+    /// Sends queries in one request. Returns at least one reply, and as many more as fit into the response.
+    async fn query_all(
+        &mut self,
+        queries: InlineList<&KvQuery>,
+    ) -> Result<ClientResponse<InlineList<QueryReply>>, KvError> {
+        let response = self.client.query(&codec::encode(&queries)).await?;
+        let response = select(response, |bytes| codec::decode::<InlineList<QueryReply>>(&bytes).ok())?;
+        // A request that is invalid or denied gets a single reply.
+        match &response.value[..] {
+            [] => Err(ClientError::UnexpectedReply.into()),
+            [QueryReply::Malformed { what }] => Err(ClientError::Malformed { what: what.to_string() }.into()),
+            [QueryReply::Failed(error)] => Err((*error).into()),
+            _ => Ok(response),
         }
     }
 }

@@ -4,9 +4,13 @@
 //! store compares only bytes. So the client gets the stored value, compares the literals itself, and then sends the
 //! bytes that the store has. If another client writes the key in between, it begins again.
 
+use std::collections::VecDeque;
+use std::iter;
+
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Comparison, Condition, Field, Key, KvQuery, Operation, OperationOutcome, QueryReply, RangeQuery, Value,
+    Comparison, Condition, Field, Key, KeyRange, KvQuery, Operation, OperationOutcome, QUERIES_MAX, QueryReply,
+    RangePage, RangeQuery, Value,
 };
 use raft_net_tcp::ClientResponse;
 
@@ -23,6 +27,14 @@ pub struct TransactionOutcome {
     pub outcomes: Vec<OperationOutcome>,
     /// The revision of the store afterwards.
     pub revision: u64,
+}
+
+/// A condition that compares a single key's value with a constant for which an equal literal may have other bytes.
+struct AmbiguousCondition<'a> {
+    /// The canonical key.
+    key: &'a [u8],
+    comparison: Comparison,
+    constant: &'a mut Value,
 }
 
 impl KvClient {
@@ -67,29 +79,32 @@ impl KvClient {
         for _ in 0..ATTEMPTS_MAX {
             // Each guard checks that a key is still as the client has read it.
             let mut guards = Vec::new();
-            for Condition { keys, comparison, field, .. } in &mut conditions {
-                // The store can evaluate all other conditions as they are.
-                let (Some(key), Some(constant)) = (keys.single(), ambiguous_value(field)) else { continue };
-                let read = self.range(RangeQuery::new(keys.clone())).await?;
-                let record = read.value.records.first();
-                let guard = match record.filter(|record| Value::same_literal(&record.value.0, &constant.0)) {
-                    // The values are equal in Python, so the condition gets the stored bytes. The guard compares the
-                    // value instead of the revision, because a write of the same bytes must not cause another attempt.
-                    Some(equal) => {
-                        constant.clone_from(&equal.value);
-                        Field::Value(equal.value.clone())
-                    }
-                    // The condition fails and there is nothing to apply, so the read has decided the outcome.
-                    None if *comparison == Comparison::Equal && otherwise.is_empty() => {
-                        return select(read, |page| {
-                            Some(TransactionOutcome { holds: false, outcomes: Vec::new(), revision: page.revision })
-                        });
-                    }
-                    // The values differ, or the key is missing. Any later write might store an equal literal with other
-                    // bytes, so the key must not be written at all.
-                    None => Field::ModRevision(record.map_or(0, |record| record.meta.mod_revision)),
-                };
-                guards.push(Condition::new(key, Comparison::Equal, guard));
+            // The store can evaluate all other conditions as they are.
+            let mut unread: VecDeque<_> = conditions.iter_mut().filter_map(AmbiguousCondition::of).collect();
+            while !unread.is_empty() {
+                let read = self.read_keys(&unread).await?;
+                for (page, condition) in read.value.iter().zip(iter::from_fn(|| unread.pop_front())) {
+                    let record = page.records.first();
+                    let guard = match record.filter(|record| condition.equals(&record.value)) {
+                        // The values are equal in Python, so the condition gets the stored bytes. The guard compares
+                        // the value instead of the revision, because a write of the same bytes must not cause another
+                        // attempt.
+                        Some(equal) => {
+                            condition.constant.clone_from(&equal.value);
+                            Field::Value(equal.value.clone())
+                        }
+                        // The condition fails and there is nothing to apply, so the read has decided the outcome.
+                        None if condition.comparison == Comparison::Equal && otherwise.is_empty() => {
+                            let failed =
+                                TransactionOutcome { holds: false, outcomes: Vec::new(), revision: page.revision };
+                            return select(read, |_| Some(failed));
+                        }
+                        // The values differ, or the key is missing. Any later write might store an equal literal with
+                        // other bytes, so the key must not be written at all.
+                        None => Field::ModRevision(record.map_or(0, |record| record.meta.mod_revision)),
+                    };
+                    guards.push(Condition::new(condition.key, Comparison::Equal, guard));
+                }
             }
 
             let branches = Operation::branch(conditions.clone(), then.clone(), otherwise.clone());
@@ -98,6 +113,20 @@ impl KvClient {
             }
         }
         Err(KvError::Contended)
+    }
+
+    /// Reads the keys of these conditions in one request. Returns a page for the first one, and for as many more as fit
+    /// into the response.
+    async fn read_keys(
+        &mut self,
+        conditions: &VecDeque<AmbiguousCondition<'_>>,
+    ) -> Result<ClientResponse<Vec<RangePage>>, KvError> {
+        let query = |key: &[u8]| KvQuery::Range(RangeQuery::new(KeyRange::key(key)).into());
+        let queries: Vec<_> = conditions.iter().take(QUERIES_MAX).map(|condition| query(condition.key)).collect();
+        let page = |reply| if let QueryReply::Range(page) = reply { Some(*page) } else { None };
+        select(self.query_all(queries.iter().collect()).await?, |replies| {
+            Vec::from(replies).into_iter().map(page).collect()
+        })
     }
 
     /// Applies the transaction `branches` if all `guards` hold, and otherwise returns `None`. Its first branch has
@@ -138,11 +167,18 @@ impl KvClient {
     }
 }
 
-/// Returns the constant of a field, if an equal literal may have other bytes.
-fn ambiguous_value(field: &mut Field) -> Option<&mut Value> {
-    let Field::Value(value) = field else { return None };
-    let has_one_encoding = matches!(Literal::decode(&value.0), Ok(Literal::Str(_) | Literal::Bytes(_)) | Err(_));
-    if has_one_encoding { None } else { Some(value) }
+impl<'a> AmbiguousCondition<'a> {
+    /// Returns `None` for any other kind of condition.
+    fn of(Condition { keys, comparison, field, .. }: &'a mut Condition) -> Option<Self> {
+        let key = keys.single()?;
+        let Field::Value(constant) = field else { return None };
+        let has_one_encoding = matches!(Literal::decode(&constant.0), Ok(Literal::Str(_) | Literal::Bytes(_)) | Err(_));
+        if has_one_encoding { None } else { Some(Self { key, comparison: *comparison, constant }) }
+    }
+
+    fn equals(&self, value: &Value) -> bool {
+        Value::same_literal(&value.0, &self.constant.0)
+    }
 }
 
 /// A key that is written all the time could fail every attempt, so the client gives up after this many.
