@@ -177,20 +177,24 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
             | ClientCommand::Remove(_)
             | ClientCommand::Activate(_) => {
                 let limit = console.timeout.unwrap_or(Duration::MAX).saturating_add(ERROR_TIME);
-                let ended = tokio::time::timeout(limit, try_execute(client, command, console.timeout)).await;
+                let ended = tokio::time::timeout(limit, try_execute(client, command, console)).await;
                 ended.unwrap_or_else(|_| Err(ClientError::Timeout { unknown: true }.into()))
             }
-            _ => try_execute(client, command, console.timeout).await,
+            _ => try_execute(client, command, console).await,
         };
         failure::explained(client, command, result).await
     });
     interruptible(running).await.unwrap_or_else(|| failure::interrupted(command))
 }
 
-async fn try_execute(client: &mut KvClient, command: &ClientCommand, timeout: Option<Duration>) -> CommandResult {
+async fn try_execute(
+    client: &mut KvClient,
+    command: &ClientCommand,
+    Console { format, timeout, .. }: Console,
+) -> CommandResult {
     let name = command.name();
     Ok(match command {
-        ClientCommand::Get { key, at, details } => keys::get(client, key, *at, *details).await?,
+        ClientCommand::Get { key, at, details } => keys::get(client, key, *at, *details, format).await?,
         ClientCommand::Put(key, value, expiry) => keys::put(client, key, value, *expiry).await?,
         ClientCommand::Del(key) => {
             let answer = client.delete(key.into()).await?;

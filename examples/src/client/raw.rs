@@ -32,7 +32,12 @@ pub(super) fn parse(words: &[OsString], input: impl Read) -> Result<Option<Clien
             return Err(UsageError::Syntax(problem.into()));
         }
         ("put", [key, options @ ..]) if options.first().is_none_or(|word| is_option_of_put(word)) => {
-            (vec![literal(key), literal(&read_value(input)?)], options)
+            let mut command = parse_literals(&name, vec![literal(key), literal(b"")], options)?;
+            // The input bypasses the parser, because escaping and parsing a large value takes longer than storing it.
+            if let Some(ClientCommand::Put(_, value, _)) = &mut command {
+                *value = Literal::Bytes(read_value(input)?);
+            }
+            return Ok(command);
         }
         ("scan" | "watch" | "history", [key, options @ ..]) if !key.starts_with(b"--") => (vec![literal(key)], options),
         // The empty prefix leaves out the keys that are not bytes.
@@ -43,7 +48,12 @@ pub(super) fn parse(words: &[OsString], input: impl Read) -> Result<Option<Clien
             (data.iter().copied().map(literal).collect(), options)
         }
     };
-    let words = [vec![name.into_owned()], literals, with_literal_bounds(options)?].concat();
+    parse_literals(&name, literals, options)
+}
+
+/// Parses a command whose leading keys and values are already written as literals.
+fn parse_literals(name: &str, literals: Vec<String>, options: &[&[u8]]) -> Result<Option<ClientCommand>, UsageError> {
+    let words = [vec![name.into()], literals, with_literal_bounds(options)?].concat();
     check_boundaries(&words).map_err(|problem| UsageError::Syntax(problem.into()))?;
     ClientCommand::parse_words(&words)
 }

@@ -10,23 +10,26 @@ use raft_net_tcp::ClientResponse;
 use serde_json::{Value as Json, json};
 
 use super::{CommandOutput, CommandResult, Exit, MISSING, RawOutput, hash, merged};
+use crate::client::ClientOutputFormat;
 use crate::client::raw::value_bytes;
 use crate::common::block_text::{date_text, literal};
 
-pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, details: bool) -> CommandResult {
-    let found = |value: Option<&Value>| {
-        CommandOutput::ok("get", value_text(value), json!({"found": value.is_some(), "result": value_text(value)}))
-            .with_raw(value.map_or(RawOutput::Missing, |value| RawOutput::Bytes(value_bytes(value).into())))
-    };
+pub(super) async fn get(
+    client: &mut KvClient,
+    key: &Literal,
+    at: Option<u64>,
+    details: bool,
+    format: ClientOutputFormat,
+) -> CommandResult {
     let output = if at.is_none() && !details {
         let answer = client.get(key.key().into()).await?;
-        found(answer.value.as_ref()).answered_by(&answer)
+        value_output(answer.value.as_ref(), format).answered_by(&answer)
     } else {
         let mut query = RangeQuery::new(KeyRange::key(&key.key()));
         query.revision = at;
         let answer = client.range(query).await?;
         let record = answer.value.records.first();
-        let mut output = found(record.map(|record| &record.value)).answered_by(&answer);
+        let mut output = value_output(record.map(|record| &record.value), format).answered_by(&answer);
         output.json = merged(output.json, json!({"revision": at.unwrap_or(answer.value.revision)}));
         if let Some(KeyRecord { meta, .. }) = record {
             output.json = merged(output.json, meta_json(meta));
@@ -35,6 +38,18 @@ pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, d
         output
     };
     Ok(if output.text == MISSING { with_hint(client, key, output).await } else { output })
+}
+
+/// Returns the output of `get`. Formatting a large value takes longer than reading it, so that happens at most once.
+fn value_output(value: Option<&Value>, format: ClientOutputFormat) -> CommandOutput {
+    if let (Some(value), ClientOutputFormat::Raw) = (value, format) {
+        let bytes = RawOutput::Bytes(value_bytes(value).into());
+        return CommandOutput::ok("get", String::new(), json!({})).with_raw(bytes);
+    }
+    let text = value_text(value);
+    let fields = json!({"found": value.is_some(), "result": text});
+    let raw = if value.is_some() { RawOutput::Text } else { RawOutput::Missing };
+    CommandOutput::ok("get", text, fields).with_raw(raw)
 }
 
 pub(super) async fn put(client: &mut KvClient, key: &Literal, value: &Literal, expiry: Expiry) -> CommandResult {
