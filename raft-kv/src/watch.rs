@@ -34,7 +34,8 @@ use range_index::RangeIndex;
 /// each watch until it [is idle](Self::is_idle).
 #[derive(Debug, Default)]
 pub struct Dispatcher {
-    watches: BTreeMap<WatchId, Watch>,
+    /// Ascending ids leave the map's nodes half empty, so boxes save memory.
+    watches: BTreeMap<WatchId, Box<Watch>>,
     /// The ranges of the idle watches, with one index per filter, so that an omitted event wakes no watch. Invariant:
     /// contains exactly the idle watches.
     idle: BTreeMap<EventFilter, RangeIndex<WatchId>>,
@@ -120,7 +121,7 @@ impl Dispatcher {
     pub fn add(&mut self, unread: EventQuery, filter: EventFilter) -> WatchId {
         self.last_id = self.last_id.saturating_add(1);
         let id = WatchId(self.last_id);
-        self.watches.insert(id, Watch { unread, filter, proof: None, is_idle: false });
+        self.watches.insert(id, Box::new(Watch { unread, filter, proof: None, is_idle: false }));
         id
     }
 
@@ -196,7 +197,7 @@ impl Dispatcher {
     /// [`end_read`](Self::end_read).
     pub fn begin_read(&mut self, id: WatchId) -> Option<WatchRead> {
         self.activate(id, self.position.revision);
-        let Watch { unread, filter, proof, .. } = self.watches.get_mut(&id)?;
+        let Watch { unread, filter, proof, .. } = &mut **self.watches.get_mut(&id)?;
         Some(WatchRead {
             id,
             unread: unread.clone(),

@@ -20,8 +20,7 @@ pub(super) struct RangeIndex<I>(Option<Box<Node<I>>>);
 #[derive(Debug)]
 struct Node<I> {
     keys: KeyRange,
-    /// Invariant: never empty.
-    ids: BTreeSet<I>,
+    ids: Ids<I>,
     /// Invariant: the heights of the two subtrees differ by at most one.
     left: RangeIndex<I>,
     right: RangeIndex<I>,
@@ -29,6 +28,13 @@ struct Node<I> {
     height: i16,
     /// The greatest end in this subtree. `None` if a range has no end.
     end_max: Option<Bytes>,
+}
+
+/// A set that is never empty. Most ranges have one id, which needs no allocation here.
+#[derive(Debug)]
+struct Ids<I> {
+    smallest: I,
+    others: BTreeSet<I>,
 }
 
 impl<I: Copy + Ord> RangeIndex<I> {
@@ -48,17 +54,18 @@ impl<I: Copy + Ord> RangeIndex<I> {
         // If this range starts after the key, so do all ranges on its right.
         if *node.keys.start <= *key {
             if node.keys.ends_after(key) {
-                found.extend(&node.ids);
+                found.push(node.ids.smallest);
+                found.extend(&node.ids.others);
             }
             node.right.find(key, found);
         }
     }
 
     pub(super) fn insert(&mut self, keys: &KeyRange, id: I) {
-        // A new leaf gets its id in the `Equal` branch below, and its `end_max` from `rebalance`.
+        // A new leaf gets its `end_max` from `rebalance`.
         let leaf = || Node {
             keys: keys.clone(),
-            ids: BTreeSet::new(),
+            ids: Ids { smallest: id, others: BTreeSet::new() },
             left: Self(None),
             right: Self(None),
             height: 1,
@@ -68,7 +75,7 @@ impl<I: Copy + Ord> RangeIndex<I> {
         match keys.cmp(&node.keys) {
             Ordering::Less => node.left.insert(keys, id),
             Ordering::Greater => node.right.insert(keys, id),
-            Ordering::Equal => node.ids.extend([id]),
+            Ordering::Equal => node.ids.insert(id),
         }
         self.rebalance();
     }
@@ -78,22 +85,20 @@ impl<I: Copy + Ord> RangeIndex<I> {
         match keys.cmp(&node.keys) {
             Ordering::Less => node.left.remove(keys, id),
             Ordering::Greater => node.right.remove(keys, id),
-            Ordering::Equal => _ = node.ids.remove(&id),
-        }
-
-        // The last id of this range is gone. The next greater range takes over the node, which keeps the order. If the
-        // right subtree has none, the left one replaces the node.
-        if node.ids.is_empty() {
-            match node.right.pop_first() {
+            Ordering::Equal if id != node.ids.smallest => _ = node.ids.others.remove(&id),
+            Ordering::Equal if let Some(next) = node.ids.others.pop_first() => node.ids.smallest = next,
+            // This is the last id of its range. The next greater range takes over the node, which keeps the order. If
+            // the right subtree has none, the left one replaces the node.
+            Ordering::Equal => match node.right.pop_first() {
                 Some(successor) => (node.keys, node.ids) = successor,
                 None => *self = take(&mut node.left),
-            }
+            },
         }
         self.rebalance();
     }
 
     /// Removes the smallest range, and returns it with its ids.
-    fn pop_first(&mut self) -> Option<(KeyRange, BTreeSet<I>)> {
+    fn pop_first(&mut self) -> Option<(KeyRange, Ids<I>)> {
         if let Some(first) = self.0.as_mut()?.left.pop_first() {
             self.rebalance();
             return Some(first);
@@ -173,6 +178,15 @@ impl<I: Copy + Ord> Node<I> {
     }
 }
 
+impl<I: Copy + Ord> Ids<I> {
+    fn insert(&mut self, id: I) {
+        if id != self.smallest {
+            self.others.insert(id.max(self.smallest));
+            self.smallest = id.min(self.smallest);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -186,7 +200,7 @@ mod tests {
     proptest! {
         #[test]
         fn p9_the_index_stays_balanced_and_finds_the_same_ranges_as_a_scan(
-            steps in prop::collection::vec((0_u8..12, prop::option::of(0_u8..4), 0_u8..2, 0_u8..16), 0..200),
+            steps in prop::collection::vec((0_u8..12, prop::option::of(0_u8..4), 0_u8..4, 0_u8..16), 0..200),
         ) {
             let mut index = RangeIndex::default();
             let mut all = BTreeSet::new();

@@ -26,6 +26,7 @@ use login::HashQueue;
 use request_log::{PendingDeletes, RequestLog};
 use unauthenticated::UnauthenticatedFilter;
 
+mod active_watches;
 mod dispatch;
 pub(crate) mod download_log;
 pub(crate) mod history_limit;

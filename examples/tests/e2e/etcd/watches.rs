@@ -252,6 +252,36 @@ async fn watches_on_one_stream_have_their_own_ids_filters_and_notifications() {
 }
 
 #[tokio::test]
+async fn each_watch_of_a_stream_gets_its_events_once_also_under_the_id_of_a_cancelled_one() {
+    const WATCHES: i64 = 100;
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    let mut call = etcd.0.open(WATCH).await.unwrap();
+    for key in ["first", "second"] {
+        for watch_id in 1..=WATCHES {
+            create_watch(&mut call, WatchCreateRequest { watch_id, ..watch_of(key, 0) }).await;
+        }
+        etcd.put("first", "v").await;
+        etcd.put("second", "v").await;
+
+        let mut ids = Vec::new();
+        for _ in 0..WATCHES {
+            let WatchResponse { watch_id, events, .. } = next_response(&mut call).await;
+            assert!(events.len() == 1 && events[0].kv.as_ref().unwrap().key == key.as_bytes(), "{events:?}");
+            ids.push(watch_id);
+        }
+        ids.sort_unstable();
+        assert_eq!(ids, Vec::from_iter(1..=WATCHES));
+
+        for watch_id in ids {
+            let cancel_request = Some(WatchCancelRequest { watch_id });
+            call.send(&WatchRequest { cancel_request, ..Default::default() }).unwrap();
+            assert!(next_response(&mut call).await.canceled);
+        }
+    }
+}
+
+#[tokio::test]
 async fn p9_a_large_revision_arrives_in_consecutive_fragments() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;

@@ -18,10 +18,9 @@
 //!   *fragments*: consecutive responses, of which all but the last have the flag `fragment`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{FutureExt as _, LocalBoxFuture};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
 use raft_kv::internals::EventFilter;
 use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError, TEXT_BYTES_MAX};
@@ -35,21 +34,22 @@ use super::connection::Reservation;
 use super::kv::{key_bytes, key_range, key_value, record_bytes, signed, unsigned};
 use super::messages::{Event, EventType, KeyValue, WatchCreateRequest, WatchFilter, WatchRequest, WatchResponse};
 use super::{Handler, error};
-use crate::local::watchers::Watcher;
+use crate::local::watchers::{WatchGroup, Watcher};
 use crate::local::{Consistency, LocalError};
 
 /// The state of one stream.
 struct WatchStream<'a> {
     handler: &'a Handler,
     output: &'a mut Output,
-    /// The running watches, by the id that the client uses.
-    watches: BTreeMap<i64, Watch>,
-    /// One future per watch, which ends when the watch may have events, or is removed.
-    wakeups: FuturesUnordered<LocalBoxFuture<'static, Wakeup>>,
+    /// The running watches, by the id that the client uses. Ascending ids leave the map's nodes half empty, so boxes
+    /// save memory.
+    watches: BTreeMap<i64, Box<Watch>>,
+    /// Reports the watches that may have events. Their labels are their ids.
+    group: Arc<WatchGroup>,
+    /// The id of the watch that had the last turn to send events.
+    last_served: i64,
     /// The next id for a watch whose client has not chosen one.
     next_id: i64,
-    /// The number of watches that were created so far.
-    created_count: u64,
     /// Small responses wait here while further watches have events, so that they share a frame of HTTP/2.
     unsent: Vec<WatchResponse>,
     /// Invariant: the encoded size of `unsent`.
@@ -60,8 +60,6 @@ struct WatchStream<'a> {
 struct Watch {
     /// Reads the events, and keeps the position in the history.
     watcher: Watcher,
-    /// A serial number, which distinguishes this watch from a cancelled one with the same id.
-    number: u64,
     /// The first revision that the client still needs: the start of the watch, or the one after the last response with
     /// events.
     resumes_at: u64,
@@ -79,13 +77,6 @@ struct Watch {
     has_sent: bool,
     /// Counts the watch towards the memory budget of all clients.
     _memory: Reservation,
-}
-
-/// Names a watch that may have events.
-struct Wakeup {
-    id: i64,
-    /// See `Watch::number`.
-    number: u64,
 }
 
 impl Handler {
@@ -108,7 +99,7 @@ impl Handler {
                     Some(request) => stream.handle(request).await?,
                     None => has_requests = false,
                 },
-                Some(first) = stream.wakeups.next() => stream.send_changes(first).await?,
+                ids = stream.group.changed(stream.last_served, WATCHES_PER_TIME_SLICE) => stream.send_changes(ids).await?,
                 _ = timer.tick() => stream.notify_quiet_watches().await?,
                 cancelled = stream.output.cancelled() => return Err(cancelled),
             }
@@ -126,9 +117,9 @@ impl<'a> WatchStream<'a> {
             handler,
             output,
             watches: BTreeMap::new(),
-            wakeups: FuturesUnordered::new(),
+            group: handler.store.watch_group(),
+            last_served: NO_ID,
             next_id: 0,
-            created_count: 0,
             unsent: Vec::new(),
             unsent_bytes: 0,
         }
@@ -179,18 +170,20 @@ impl<'a> WatchStream<'a> {
             omits_deletes: request.filters.contains(&(WatchFilter::NoDelete as i32)),
         };
         let compact_revision = self.handler.store.status(Consistency::Local).await?.compact_revision;
-        let (watcher, revision) = match self.handler.store.watch(keys, from.map(Into::into), detail, filter).await {
+        let id = if client_chose_id { request.watch_id } else { self.unused_id() };
+        let (watcher, revision) = match self.group.watch(id, keys, from.map(Into::into), detail, filter).await {
             Ok(started) => started,
             // A missing permission concerns only this watch. Any other error ends the stream.
             Err(LocalError::Store(StoreError::User(denial))) => return self.refuse(error::cancel_reason(denial)).await,
             Err(error) => return Err(error.into()),
         };
 
-        let id = if client_chose_id { request.watch_id } else { self.unused_id() };
-        self.created_count += 1;
+        // As in etcd, a refused watch uses up no id.
+        if !client_chose_id {
+            self.next_id = id + 1;
+        }
         let watch = Watch {
             watcher,
-            number: self.created_count,
             resumes_at: from.unwrap_or(revision.saturating_add(1)),
             compact_revision,
             // etcd splits at the size of its largest request, which is also that of our largest value.
@@ -200,8 +193,7 @@ impl<'a> WatchStream<'a> {
             has_sent: false,
             _memory: memory,
         };
-        self.watches.insert(id, watch);
-        self.register_wakeup(id);
+        self.watches.insert(id, Box::new(watch));
         self.send(revision, WatchResponse { watch_id: id, created: true, ..Default::default() }).await
     }
 
@@ -221,35 +213,16 @@ impl<'a> WatchStream<'a> {
     }
 
     /// Chooses the id of a new watch. It skips the ids that the client has chosen for running watches.
-    fn unused_id(&mut self) -> i64 {
-        let id = (self.next_id..).find(|id| !self.watches.contains_key(id)).unwrap_or_default();
-        self.next_id = id + 1;
-        id
+    fn unused_id(&self) -> i64 {
+        (self.next_id..).find(|id| !self.watches.contains_key(id)).unwrap_or_default()
     }
 
-    /// Arranges one wakeup for when this watch may have events. Does nothing if the watch was cancelled.
-    fn register_wakeup(&mut self, id: i64) {
-        let Some(watch) = self.watches.get(&id) else { return };
-        let changed = watch.watcher.changed();
-        let wakeup = Wakeup { id, number: watch.number };
-        self.wakeups.push(Box::pin(async move {
-            changed.await;
-            wakeup
-        }));
-    }
-
-    /// Sends one page of events for this watch, and for some others that are ready too.
-    async fn send_changes(&mut self, first: Wakeup) -> Result<(), Status> {
-        let ready = std::iter::from_fn(|| self.wakeups.next().now_or_never().flatten());
-        let wakeups: Vec<_> = std::iter::once(first).chain(ready.take(WATCHES_PER_TIME_SLICE)).collect();
-        for Wakeup { id, number } in wakeups {
-            // A cancelled watch leaves a wakeup behind, and a new watch may have its id by now.
-            let is_running = self.watches.get(&id).is_some_and(|watch| watch.number == number);
-            if is_running {
-                // No revision limits the page. If more events remain, the new wakeup is ready at once.
-                self.send_page(id, u64::MAX).await?;
-                self.register_wakeup(id);
-            }
+    /// Sends one page of events for each of these watches.
+    async fn send_changes(&mut self, ids: Vec<i64>) -> Result<(), Status> {
+        for id in ids {
+            // No revision limits the page. If more events remain, the watch gets another turn after the others.
+            self.send_page(id, u64::MAX).await?;
+            self.last_served = id;
         }
         Ok(())
     }
@@ -493,7 +466,7 @@ fn event(KeyEvent { revision, key, new, previous }: KeyEvent, compact_revision: 
 /// The id of a response that concerns all watches, or none.
 const NO_ID: i64 = -1;
 
-/// The most further watches that one wakeup serves. With more, more responses share a frame, but the requests of the
+/// The most watches that one wakeup serves. With more, more responses share a frame, but the requests of the
 /// stream wait longer.
 const WATCHES_PER_TIME_SLICE: usize = 32;
 

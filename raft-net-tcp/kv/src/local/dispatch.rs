@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use raft_kv::KvMachine;
 use raft_kv::internals::{Dispatcher, EventFilter, EventQuery, WatchId};
 use raft_kv::store::{EventPage, StoreError};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
+use crate::local::active_watches::{ActiveWatches, WatchLabel};
 use crate::local::{Consistency, LocalStore};
 
 /// One watch in the dispatcher. Dropping this removes it.
@@ -22,8 +23,13 @@ use crate::local::{Consistency, LocalStore};
 pub(super) struct Subscription {
     task: Arc<DispatchTask>,
     id: WatchId,
-    /// Notified when the watch is no longer idle.
-    wakeup: Arc<Notify>,
+}
+
+/// Where a watch is listed while it is active.
+#[derive(Debug)]
+pub(super) struct Wakeup {
+    pub(super) active: Arc<ActiveWatches>,
+    pub(super) label: WatchLabel,
 }
 
 /// The running task. The subscriptions own it together, so it ends with the last of them.
@@ -37,20 +43,19 @@ pub(crate) struct DispatchTask {
 #[derive(Debug, Default)]
 struct Watches {
     dispatcher: Dispatcher,
-    /// The signal that wakes each watcher. Invariant: has the same watches as `dispatcher`.
-    wakeups: BTreeMap<WatchId, Arc<Notify>>,
+    /// Invariant: has the same watches as `dispatcher`. Between its reads, a watch is listed exactly if it is active.
+    wakeups: BTreeMap<WatchId, Wakeup>,
     /// The revision of the users at the last dispatch; `None` if users were off.
     users_revision: Option<u64>,
 }
 
 impl LocalStore {
     /// Adds an active watch. Checks no permission.
-    pub(super) fn subscribe(&self, query: EventQuery, filter: EventFilter) -> Subscription {
+    pub(super) fn subscribe(&self, query: EventQuery, filter: EventFilter, wakeup: Wakeup) -> Subscription {
         let task = self.get_or_start_task();
-        let wakeup = Arc::new(Notify::new());
-        let id = task.watches.lock().add(query, filter, wakeup.clone());
+        let id = task.watches.lock().add(query, filter, wakeup);
         gauge!("raft_store_watches").increment(1);
-        Subscription { task, id, wakeup }
+        Subscription { task, id }
     }
 
     fn get_or_start_task(&self) -> Arc<DispatchTask> {
@@ -80,19 +85,6 @@ impl LocalStore {
 }
 
 impl Subscription {
-    /// Waits until the watch is active or removed.
-    pub(super) fn active(&self) -> impl Future<Output = ()> + use<> {
-        let watches = self.task.watches.clone();
-        let wakeup = self.wakeup.clone();
-        let id = self.id;
-        async move {
-            // `Notify` stores a wakeup that nobody waited for, so a wakeup may be stale.
-            while watches.lock().dispatcher.is_idle(id) {
-                wakeup.notified().await;
-            }
-        }
-    }
-
     /// See [`Dispatcher::is_proving`].
     pub(super) fn is_proving(&self) -> bool {
         self.task.watches.lock().dispatcher.is_proving(self.id)
@@ -102,15 +94,15 @@ impl Subscription {
     pub(super) fn read(&self, store: &KvMachine, last: u64) -> Result<Option<EventPage>, StoreError> {
         // The lock is free while the page is built. Otherwise this read would block the other client threads.
         let Some(mut read) = self.task.watches.lock().dispatcher.begin_read(self.id) else { return Ok(None) };
-        let page = read.page(store, last)?;
-        self.task.watches.lock().dispatcher.end_read(read, &page);
+        let page = read.page(store, last);
 
-        let has_more = page.next <= page.revision;
-        if has_more {
-            // This read may have made an idle watch active, so the task will not wake it.
-            self.wakeup.notify_one();
+        let mut watches = self.task.watches.lock();
+        if let Ok(page) = &page {
+            watches.dispatcher.end_read(read, page);
         }
-        Ok(Some(page))
+        // Even a failed read makes an idle watch active, and the task wakes only idle ones.
+        watches.update_listing(self.id);
+        page.map(Some)
     }
 }
 
@@ -118,28 +110,35 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         self.task.watches.lock().remove(self.id);
         gauge!("raft_store_watches").decrement(1);
-        // A future from `active` can outlive the subscription, and would otherwise wait forever.
-        self.wakeup.notify_one();
     }
 }
 
 impl Watches {
-    fn add(&mut self, query: EventQuery, filter: EventFilter, wakeup: Arc<Notify>) -> WatchId {
+    fn add(&mut self, query: EventQuery, filter: EventFilter, wakeup: Wakeup) -> WatchId {
         let id = self.dispatcher.add(query, filter);
+        wakeup.active.insert(wakeup.label);
         self.wakeups.insert(id, wakeup);
         id
     }
 
     fn remove(&mut self, id: WatchId) {
         self.dispatcher.remove(id);
-        self.wakeups.remove(&id);
+        if let Some(Wakeup { active, label }) = self.wakeups.remove(&id) {
+            active.remove(label);
+        }
+    }
+
+    /// Lists a watch as active or not, as a read has left it.
+    fn update_listing(&self, id: WatchId) {
+        let Some(Wakeup { active, label }) = self.wakeups.get(&id) else { return };
+        if self.dispatcher.is_idle(id) { active.remove(*label) } else { active.insert(*label) }
     }
 
     /// Wakes the idle watches whose keys have changed, or all of them if the users have changed.
     fn dispatch(&mut self, store: &KvMachine) {
         let wake = |id| {
-            if let Some(wakeup) = self.wakeups.get(&id) {
-                wakeup.notify_one();
+            if let Some(Wakeup { active, label }) = self.wakeups.get(&id) {
+                active.insert(*label);
             }
         };
 

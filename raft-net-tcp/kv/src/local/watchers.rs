@@ -4,6 +4,10 @@
 //! A watcher has no queue, so a slow client needs no extra memory. It reads pages of events from the history, the
 //! store's list of recent changes, in the task of its client. At the end of the history it sleeps, until the task in
 //! `dispatch.rs` finds a change of its keys. Each read checks the permissions again.
+//!
+//! A task with many watchers creates them in one [`WatchGroup`], and waits for all of them at once.
+
+use std::sync::Arc;
 
 use raft_kv::KvMachine;
 use raft_kv::internals::{EventFilter, EventPosition, EventQuery, EventSource as _, Right};
@@ -11,21 +15,29 @@ use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
 use raft_kv::users::{Access, UserError};
 use tokio::task::yield_now;
 
-use crate::local::dispatch::Subscription;
+use crate::local::active_watches::{ActiveWatches, WatchLabel};
+use crate::local::dispatch::{Subscription, Wakeup};
 use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
 
 /// Follows the changes of a range of keys on this server, as long as its caller may read them.
 #[derive(Debug)]
 pub(crate) struct Watcher {
-    store: LocalStore,
+    group: Arc<WatchGroup>,
     keys: KeyRange,
     subscription: Subscription,
     /// If the watch began at a compacted revision, each read returns this error.
-    start_error: Option<StoreError>,
+    start_error: Option<Box<StoreError>>,
+}
+
+/// The state that the watchers of one task share.
+#[derive(Debug)]
+pub(crate) struct WatchGroup {
+    store: LocalStore,
+    active: Arc<ActiveWatches>,
 }
 
 impl LocalStore {
-    /// Watches from `from` on, or with `None`, from the next change on this server. Also returns the current revision.
+    /// Starts a watcher in a group of its own. See [`WatchGroup::watch`].
     pub(crate) async fn watch(
         &self,
         keys: KeyRange,
@@ -33,17 +45,12 @@ impl LocalStore {
         detail: EventDetail,
         filter: EventFilter,
     ) -> Result<(Watcher, u64), LocalError> {
-        self.inbox.check_available()?;
-        let begin = |store: &KvMachine| {
-            self.check_watch(store, &keys)?;
-            Ok((store.revision(), from.and_then(|from| compaction_error(store, from))))
-        };
-        let begun = self.read_checked(Consistency::Local, begin).await;
-        let (revision, start_error) = begun.inspect_err(|error| self.log_denial("watch", &keys.start, error))?;
+        self.watch_group().watch(0, keys, from, detail, filter).await
+    }
 
-        let from = from.unwrap_or(revision.saturating_add(1).into());
-        let subscription = self.subscribe(EventQuery { keys: keys.clone(), from, detail }, filter);
-        Ok((Watcher { store: self.clone(), keys, subscription, start_error }, revision))
+    /// Returns an empty group, whose watchers have the permissions of this caller.
+    pub(crate) fn watch_group(&self) -> Arc<WatchGroup> {
+        Arc::new(WatchGroup { store: self.clone(), active: Arc::default() })
     }
 
     /// Checks that the caller may read all of `keys`.
@@ -52,16 +59,50 @@ impl LocalStore {
     }
 }
 
+impl WatchGroup {
+    /// Watches from `from` on, or with `None`, from the next change on this server. Also returns the current revision.
+    /// No other watcher of the group may have this label.
+    pub(crate) async fn watch(
+        self: &Arc<Self>,
+        label: WatchLabel,
+        keys: KeyRange,
+        from: Option<EventPosition>,
+        detail: EventDetail,
+        filter: EventFilter,
+    ) -> Result<(Watcher, u64), LocalError> {
+        self.store.inbox.check_available()?;
+        let begin = |store: &KvMachine| {
+            self.store.check_watch(store, &keys)?;
+            Ok((store.revision(), from.and_then(|from| compaction_error(store, from)).map(Box::new)))
+        };
+        let begun = self.store.read_checked(Consistency::Local, begin).await;
+        let (revision, start_error) = begun.inspect_err(|error| self.store.log_denial("watch", &keys.start, error))?;
+
+        let from = from.unwrap_or(revision.saturating_add(1).into());
+        let wakeup = Wakeup { active: self.active.clone(), label };
+        let subscription = self.store.subscribe(EventQuery { keys: keys.clone(), from, detail }, filter, wakeup);
+        Ok((Watcher { group: self.clone(), keys, subscription, start_error }, revision))
+    }
+
+    /// Waits until some watchers may have events, and returns the labels of up to `count_max` of them. They take turns,
+    /// beginning after the label `previous`. A watcher is returned again until it has read all its events, so dropping
+    /// the future loses nothing.
+    pub(crate) async fn changed(&self, previous: WatchLabel, count_max: usize) -> Vec<WatchLabel> {
+        self.active.wait().await;
+        self.active.after(previous, count_max)
+    }
+}
+
 impl Watcher {
-    /// Waits for the next page that has events. Dropping the future loses none.
+    /// Waits for the next page that has events, if this watcher is alone in its group. Dropping the future loses none.
     pub(crate) async fn next(&mut self) -> Result<EventPage, LocalError> {
         loop {
             tokio::select! {
                 biased;
-                () = self.changed() => {}
+                _ = self.group.changed(0, 1) => {}
                 // A server that cannot apply entries gets no events. The error lets the client switch to another server
                 // (fault K3).
-                error = self.store.inbox.unavailable() => return Err(error.into()),
+                error = self.group.store.inbox.unavailable() => return Err(error.into()),
             }
             match self.read().await? {
                 // A page covers a limited number of changes, which may all concern other keys.
@@ -71,11 +112,6 @@ impl Watcher {
         }
     }
 
-    /// Waits until a read may return events, or until the watcher is dropped.
-    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
-        self.subscription.active()
-    }
-
     /// Returns the next page without waiting for events. All events before [`EventPage::next`] have then been returned.
     pub(crate) async fn read(&mut self) -> Result<EventPage, LocalError> {
         self.read_until(u64::MAX).await
@@ -83,8 +119,8 @@ impl Watcher {
 
     /// Like [`read`](Self::read), but leaves the events after the revision `last` for a later call.
     pub(crate) async fn read_until(&mut self, last: u64) -> Result<EventPage, LocalError> {
-        if let Some(error) = self.start_error {
-            return Err(error.into());
+        if let Some(error) = self.start_error.as_deref() {
+            return Err((*error).into());
         }
         loop {
             let page = self.read_once(last).await?;
@@ -100,12 +136,13 @@ impl Watcher {
 
     /// Checks the permissions, and reads one page or one slice of a proof.
     async fn read_once(&self, last: u64) -> Result<EventPage, LocalError> {
+        let local = &self.group.store;
         let read = |store: &KvMachine| {
-            self.store.check_watch(store, &self.keys)?;
+            local.check_watch(store, &self.keys)?;
             self.subscription.read(store, last)
         };
-        let page = self.store.read(Consistency::Local, read).await?.map_err(LocalError::from);
-        page.inspect_err(|error| self.store.log_denial("watch", &self.keys.start, error))?.ok_or_else(unexpected_reply)
+        let page = local.read(Consistency::Local, read).await?.map_err(LocalError::from);
+        page.inspect_err(|error| local.log_denial("watch", &self.keys.start, error))?.ok_or_else(unexpected_reply)
     }
 }
 
