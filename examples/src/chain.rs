@@ -1,7 +1,7 @@
 //! `raftkv chain`: verifies and prints the block chain in the directory of a stopped server, and the data in backups.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
+use std::io::{BufWriter, StdoutLock, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -175,7 +175,7 @@ fn inspect(dir: &Path) -> Result<Inspection, ChainError> {
 fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(), ChainError> {
     let inspection = inspect(dir)?;
     let (from, to) = (LogIndex(range.from), LogIndex(range.to));
-    let mut out = std::io::BufWriter::new(std::io::stdout().lock());
+    let mut out = buffered_stdout();
     let mut print = |line: String| {
         if check_output(writeln!(out, "{}", without_controls(&line))) { Ok(()) } else { Err(ChainError::OutputEnded) }
     };
@@ -291,6 +291,11 @@ fn missing_blocks(inspection: &Inspection, first: LogIndex, last: LogIndex) -> S
         return format!("{blocks} missing or damaged");
     }
     format!("{blocks} missing: a server deletes the blocks before a snapshot unless it runs with --archive")
+}
+
+/// The buffer has the size of a pipe on Linux. The default size would take eight times as many system calls.
+fn buffered_stdout() -> BufWriter<StdoutLock<'static>> {
+    BufWriter::with_capacity(64 << 10, std::io::stdout().lock())
 }
 
 fn print_note(text: &str) {

@@ -1,40 +1,50 @@
 //! `chain export FILE`: prints the keys of a backup, as JSON or as a script that undoes their deletion.
 
-use std::io::{BufWriter, Write as _, stdout};
+use std::fmt::Arguments;
+use std::io::{self, Write};
 use std::path::Path;
 
 use raft_kv::literal::Literal;
 use raft_kv::store::{KeyRange, KeyRecord, Lifetime, Operation};
-use serde_json::json;
+use serde::Serialize;
 
-use super::{ChainError, backup, print_note};
+use super::{ChainError, backup, buffered_stdout, print_note};
 use crate::client::command::{ClientCommand, prefix_range};
-use crate::client::execute::{TWINS, merged, meta_json};
-use crate::common::block_text::literal;
+use crate::client::execute::{MetaFields, TWINS};
+use crate::common::block_text::{display_literal, literal};
 use crate::common::terminal::check_output;
+
+/// One line of the JSON output.
+#[derive(Serialize)]
+struct KeyLine<'a> {
+    key: Arguments<'a>,
+    value: Arguments<'a>,
+    #[serde(flatten)]
+    meta: MetaFields,
+}
 
 /// Prints the keys in this range. Prints nothing unless the whole file is intact.
 pub(super) fn run(path: &Path, keys: KeyRange, as_script: bool) -> Result<(), ChainError> {
     let store = backup::load(path)?;
-    let mut out = BufWriter::new(stdout().lock());
+    let mut out = buffered_stdout();
     let mut exported = 0_u64;
     let mut temporary = 0_u64;
     let mut unwritable = 0_u64;
     for record in store.records().filter(|record| keys.contains(&record.key.canonical)) {
-        let line = if !as_script {
-            json_line(&record)
+        let written = if !as_script {
+            write_json_line(&mut out, &record)
         } else if record.meta.lifetime != Lifetime::Permanent {
             // The key may have ended by itself since the backup. A lock must not return without its holder.
             temporary += 1;
             continue;
         } else if let Some(command) = put_if_missing(&record) {
-            command
+            writeln!(out, "{command}")
         } else {
             print_note(&format!("no literal describes the key {}", record.key));
             unwritable += 1;
             continue;
         };
-        if !check_output(writeln!(out, "{line}")) {
+        if !check_output(written) {
             return Err(ChainError::OutputEnded);
         }
         exported += 1;
@@ -60,8 +70,11 @@ pub(super) fn parse_prefix(text: &str) -> Result<KeyRange, &'static str> {
     keys.ok_or(r#"write a string as "'jobs/'", and the bytes of Redis and etcd clients as "b'jobs/'""#)
 }
 
-fn json_line(KeyRecord { key, value, meta }: &KeyRecord) -> String {
-    merged(json!({ "key": key.to_string(), "value": literal(&value.0) }), meta_json(meta)).to_string()
+fn write_json_line(out: &mut impl Write, KeyRecord { key, value, meta }: &KeyRecord) -> io::Result<()> {
+    let value = display_literal(&value.0);
+    let line = KeyLine { key: format_args!("{key}"), value: format_args!("{value}"), meta: meta.into() };
+    serde_json::to_writer(&mut *out, &line)?;
+    out.write_all(b"\n")
 }
 
 /// Returns a command of the client that writes exactly this key and value, unless the key exists. Returns `None` if no
@@ -77,4 +90,35 @@ fn put_if_missing(KeyRecord { key, value, .. }: &KeyRecord) -> Option<String> {
     // The text of some literals, such as an infinity, does not parse as the same value. And a Rust program can store
     // bytes that are no literal.
     exact_command(literal(&value.0)).or_else(|| exact_command(format!("encoded {}", Literal::Bytes(value.0.to_vec()))))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raft_kv::store::{Key, LeaseId, RecordMeta, Value};
+
+    use super::*;
+
+    #[test]
+    fn a_json_line_has_its_fields_in_order_and_escapes_its_literals() {
+        let line = |value: Value, lifetime| {
+            let meta = RecordMeta { create_revision: 2, mod_revision: 5, version: 3, lifetime };
+            let mut out = Vec::new();
+            write_json_line(&mut out, &KeyRecord { key: Key::of_bytes(b"it's"), value, meta }).unwrap();
+            String::from_utf8(out).unwrap()
+        };
+        let expected = |value: &str, lifetime: &str| {
+            format!(r#"{{"key":"b\"it's\"","value":"{value}","created":2,"modified":5,"version":3{lifetime}}}"#) + "\n"
+        };
+        let text = Value::from(&Literal::Str("é\n\x1b".into()));
+        assert_eq!(line(text, Lifetime::Permanent), expected(r"'é\\n\\x1b'", ""));
+        let none = Value::from(&Literal::None);
+        assert_eq!(line(none, Lifetime::Lease(LeaseId(255))), expected("None", r#","lease":"00000000000000ff""#));
+        let no_literal = "<0 bytes: the encoded literal is incomplete: it ends at byte 0>";
+        assert_eq!(
+            line(Value(Vec::new().into()), Lifetime::Until(Duration::from_secs(1))),
+            expected(no_literal, r#","expires":"1970-01-01T00:00:01.000Z""#)
+        );
+    }
 }

@@ -70,7 +70,7 @@ fn content(block: &FoundBlock) -> Option<Json> {
     let payload = &block.payload;
     Some(match BlockKind::of(block.kind)? {
         BlockKind::Noop => json!({}),
-        BlockKind::Command => json!({ "transactions": transactions(payload)? }),
+        BlockKind::Command => list_field("transactions", transactions(payload)?),
         BlockKind::Configuration => json!({ "members": Configuration::from_bytes(payload)?.to_string() }),
         BlockKind::StateDigest => {
             let StateDigest { index, state } = StateDigest::from_bytes(payload)?;
@@ -110,7 +110,13 @@ fn command_json(operations: &[Operation]) -> Json {
     if let [single] = operations {
         return operation_json(single);
     }
-    json!({ "operation": "transaction", "operations": operations.iter().map(operation_json).collect::<Vec<_>>() })
+    let operations = operations.iter().map(operation_json).collect();
+    merged(json!({ "operation": "transaction" }), list_field("operations", operations))
+}
+
+/// Returns an object with one field. `json!` would copy all the items.
+fn list_field(name: &str, items: Vec<Json>) -> Json {
+    Json::from_iter([(name, items)])
 }
 
 fn operation_json(operation: &Operation) -> Json {

@@ -28,7 +28,7 @@ mod status;
 mod users;
 
 pub(crate) use failure::{certificate_advice, failed};
-pub(crate) use keys::{TWINS, meta_json};
+pub(crate) use keys::{MetaFields, TWINS};
 pub use listing::Listing;
 pub use status::status_text;
 pub(crate) use status::{Overview, status_json};

@@ -1,6 +1,7 @@
 //! The text form of blocks, requests and keys.
 
 use std::collections::BTreeMap;
+use std::fmt::{self, Display};
 
 use raft_core::internals::{Commands, SkipDecision, StateDigest};
 use raft_core::{Configuration, LogIndex, Payload};
@@ -142,8 +143,15 @@ pub fn pair(pair: &Pair) -> String {
 /// The Python literal that the bytes encode.
 #[must_use]
 pub fn literal(bytes: &[u8]) -> String {
-    Literal::decode(bytes)
-        .map_or_else(|error| format!("<{} bytes: {error}>", bytes.len()), |literal| literal.to_string())
+    display_literal(bytes).to_string()
+}
+
+/// Like [`literal`], without building a string.
+pub(crate) fn display_literal(bytes: &[u8]) -> impl Display {
+    fmt::from_fn(move |f| match Literal::decode(bytes) {
+        Ok(literal) => literal.fmt(f),
+        Err(error) => write!(f, "<{} bytes: {error}>", bytes.len()),
+    })
 }
 
 #[cfg(test)]

@@ -19,7 +19,9 @@ pub(crate) fn name_text(name: &str) -> String {
 /// JSON keeps its value, and needs this too, because `serde_json` only escapes the control characters below the space.
 pub(crate) fn without_controls(text: &str) -> Cow<'_, str> {
     let needs_escape = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
-    if !text.contains(needs_escape) {
+    // Most text is printable ASCII. A fold has no early exit, so the compiler can check that with vector instructions.
+    let is_plain = text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    if is_plain || !text.contains(needs_escape) {
         return text.into();
     }
     let escape = |c: char| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() };

@@ -19,9 +19,12 @@ impl Display for Literal {
             Literal::Int(value) => write!(f, "{value}"),
             Literal::Float(value) => f.write_str(&float(*value, ".0")),
             Literal::Complex { re, im } => complex(f, *re, *im),
-            Literal::Str(text) => quoted(f, "", text.chars(), is_printable),
+            Literal::Str(text) => quoted(f, text.as_bytes(), text.chars(), is_printable),
             // In bytes, everything outside ASCII is escaped.
-            Literal::Bytes(value) => quoted(f, "b", value.iter().copied().map(char::from), |_| false),
+            Literal::Bytes(value) => {
+                f.write_char('b')?;
+                quoted(f, value, value.iter().copied().map(char::from), |_| false)
+            }
             // Without its comma, `(1,)` would be a number in brackets.
             Literal::Tuple(items) => sequence(f, "(", items, if items.len() == 1 { ",)" } else { ")" }),
             Literal::List(items) => sequence(f, "[", items, "]"),
@@ -95,31 +98,52 @@ fn shortest(value: f64) -> String {
     if rounded.parse() == Ok(value) { rounded } else { shortest }
 }
 
-/// Writes a str or bytes with its prefix, quotes and escapes. `is_shown` selects the non-ASCII characters that need no
-/// escape.
+/// Writes a str or bytes with its quotes and escapes. `chars` are the characters of `bytes`, and `is_shown` selects the
+/// non-ASCII ones that need no escape.
 fn quoted(
     f: &mut Formatter<'_>,
-    prefix: &str,
-    text: impl Iterator<Item = char> + Clone,
-    is_shown: fn(char) -> bool,
+    bytes: &[u8],
+    chars: impl Iterator<Item = char>,
+    is_shown: impl Fn(char) -> bool,
 ) -> fmt::Result {
     // Python uses single quotes, or double quotes if that avoids escapes.
-    let contains = |quote| text.clone().any(|c| c == quote);
-    let quote = if contains('\'') && !contains('"') { '"' } else { '\'' };
-    write!(f, "{prefix}{quote}")?;
-    for c in text {
-        match c {
-            '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default())?,
-            _ if c == quote => write!(f, "\\{c}")?,
-            ' '..='~' => f.write_char(c)?,
-            '\u{80}'.. if is_shown(c) => f.write_char(c)?,
-            // All other characters get the shortest escape that has room for their code.
-            '\0'..='\u{ff}' => write!(f, "\\x{:02x}", u32::from(c))?,
-            '\u{100}'..='\u{ffff}' => write!(f, "\\u{:04x}", u32::from(c))?,
-            _ => write!(f, "\\U{:08x}", u32::from(c))?,
+    let quote = if bytes.contains(&b'\'') && !bytes.contains(&b'"') { b'"' } else { b'\'' };
+    let is_plain = |byte: u8| matches!(byte, b' '..=b'~') & (byte != b'\\') & (byte != quote);
+
+    f.write_char(quote.into())?;
+    // Unlike `all`, a fold has no early exit, so the compiler can use vector instructions.
+    if bytes.iter().fold(true, |all, &byte| all & is_plain(byte))
+        && let Ok(text) = str::from_utf8(bytes)
+    {
+        f.write_str(text)?;
+    } else {
+        // One call of the formatter per character would take several times as long as this buffer.
+        let mut text = String::with_capacity(2 * bytes.len());
+        for c in chars {
+            let needs_no_escape = if c.is_ascii() { is_plain(c as u8) } else { is_shown(c) };
+            if needs_no_escape { text.push(c) } else { push_escape(&mut text, c) }
         }
+        f.write_str(&text)?;
     }
-    f.write_char(quote)
+    f.write_char(quote.into())
+}
+
+/// Appends the escape sequence of a character.
+#[inline]
+fn push_escape(text: &mut String, c: char) {
+    let mut push_code = |prefix: &str, digits: u32| {
+        text.push_str(prefix);
+        for digit in (0..digits).rev() {
+            text.extend(char::from_digit((u32::from(c) >> (4 * digit)) & 0xf, 16));
+        }
+    };
+    match c {
+        '\\' | '\'' | '"' | '\n' | '\r' | '\t' => text.extend(c.escape_default()),
+        // All other characters get the shortest escape that has room for their code.
+        '\0'..='\u{ff}' => push_code("\\x", 2),
+        '\u{100}'..='\u{ffff}' => push_code("\\u", 4),
+        _ => push_code("\\U", 8),
+    }
 }
 
 /// Whether Python prints this non-ASCII character without an escape (`str.isprintable`).
@@ -183,5 +207,14 @@ mod tests {
             assert_eq!(Literal::Str(text.to_owned()).to_string(), printed);
         }
         assert_eq!(Literal::Bytes(b"it's\x00\xff\n".to_vec()).to_string(), "b\"it's\\x00\\xff\\n\"");
+    }
+
+    #[test]
+    fn any_single_byte_among_plain_text_prints_with_its_escape() {
+        let plain = "a".repeat(40);
+        for byte in (0..=u8::MAX).filter(|byte| !b"'\"".contains(byte)) {
+            let literal = Literal::Bytes([plain.as_bytes(), &[byte], plain.as_bytes()].concat());
+            assert_eq!(literal.to_string(), format!("b'{plain}{}{plain}'", byte.escape_ascii()));
+        }
     }
 }

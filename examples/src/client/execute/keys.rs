@@ -164,11 +164,29 @@ pub(super) fn meta_text(RecordMeta { create_revision, mod_revision, version, lif
     format!("  (created {create_revision}, modified {mod_revision}, version {version}{lifetime})")
 }
 
-pub(crate) fn meta_json(RecordMeta { create_revision, mod_revision, version, lifetime }: &RecordMeta) -> Json {
-    let lifetime = match lifetime {
-        Lifetime::Permanent => json!({}),
-        Lifetime::Lease(id) => json!({"lease": id.to_string()}),
-        Lifetime::Until(unix) => json!({"expires": date_text(*unix)}),
-    };
-    merged(json!({"created": create_revision, "modified": mod_revision, "version": version}), lifetime)
+pub(super) fn meta_json(meta: &RecordMeta) -> Json {
+    json!(MetaFields::from(meta))
+}
+
+/// The JSON fields for the revisions and the lifetime of a key.
+#[derive(serde::Serialize)]
+pub(crate) struct MetaFields {
+    created: u64,
+    modified: u64,
+    version: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<String>,
+}
+
+impl From<&RecordMeta> for MetaFields {
+    fn from(meta: &RecordMeta) -> Self {
+        let (lease, expires) = match meta.lifetime {
+            Lifetime::Permanent => (None, None),
+            Lifetime::Lease(id) => (Some(id.to_string()), None),
+            Lifetime::Until(unix) => (None, Some(date_text(unix))),
+        };
+        Self { created: meta.create_revision, modified: meta.mod_revision, version: meta.version, lease, expires }
+    }
 }
