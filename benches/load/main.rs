@@ -18,6 +18,7 @@ mod changes;
 mod client;
 mod leases;
 mod ranges;
+mod watch_memory;
 mod watchers;
 
 /// Send requests to running servers through etcd's API.
@@ -45,6 +46,15 @@ struct LoadArgs {
     /// Keys per request of a fill
     #[arg(long, default_value_t = 1)]
     batch: usize,
+    /// Whether a fill writes random bytes instead of text
+    #[arg(long, action = clap::ArgAction::Set, default_value_t = false)]
+    binary: bool,
+    /// Number of watches of the load `watch-memory`
+    #[arg(long, default_value_t = 1)]
+    watches: usize,
+    /// Whether those watches follow prefixes instead of single keys
+    #[arg(long, action = clap::ArgAction::Set, default_value_t = false)]
+    prefixes: bool,
     /// Revision of a page or a count; 0 is the current one
     #[arg(long, default_value_t = 0)]
     revision: i64,
@@ -80,6 +90,8 @@ enum Load {
     Arrivals,
     /// Measure the time from a put to its events
     Watch,
+    /// Measure the memory of many watches on the server at `--port`
+    WatchMemory,
     /// Overwrite, delete and create keys, 1,000 times per second
     Change,
     /// Read all keys in pages of 500, during such changes
@@ -101,6 +113,7 @@ async fn main() -> Result<()> {
         Load::Get => requests(&args, clients(&args).await?, 1.0).await?,
         Load::Arrivals => arrivals::measure(&args).await?,
         Load::Watch => watchers::measure(&args).await?,
+        Load::WatchMemory => watch_memory::measure(&args).await?,
         Load::Change => change(&args).await?,
         Load::List => ranges::lists(&args).await?,
         Load::Page => ranges::pages(&args).await?,
@@ -113,10 +126,13 @@ async fn main() -> Result<()> {
 
 async fn fill(args: &LoadArgs) -> Result<Value> {
     let keys: &Vec<u64> = &(0..args.keys.into()).collect();
-    let value = &vec![b'x'; args.value_bytes];
     let write_share = |(number, mut client): (usize, Client)| async move {
         for batch in keys.chunks(args.batch).skip(number).step_by(args.clients) {
-            client.fill(batch, value).await?;
+            let mut value = vec![b'x'; args.value_bytes];
+            if args.binary {
+                rand::fill(&mut value[..]);
+            }
+            client.fill(batch, &value).await?;
         }
         anyhow::Ok(())
     };
