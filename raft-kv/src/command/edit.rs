@@ -75,7 +75,9 @@ impl Edit {
 /// Returns a copy of `text` that has `bytes` at `offset`. A gap before them is filled with zeros.
 fn overwrite(text: &[u8], offset: usize, bytes: &[u8]) -> Result<Vec<u8>, EditError> {
     let end = offset.checked_add(bytes.len()).filter(|end| *end <= TEXT_BYTES_MAX).ok_or(EditError::TooLarge)?;
-    let mut edited = text.to_vec();
+    // With its final capacity, a large text is copied only once.
+    let mut edited = Vec::with_capacity(end.max(text.len()));
+    edited.extend_from_slice(text);
     edited.resize(end.max(text.len()), 0);
     edited.splice(offset..end, bytes.iter().copied());
     Ok(edited)
