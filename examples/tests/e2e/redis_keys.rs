@@ -179,6 +179,42 @@ fn pipelined_writes_share_a_commit_with_the_reads_between_them() {
 }
 
 #[test]
+fn pipelined_transactions_share_a_commit_unless_they_can_abort() {
+    let (cluster, mut redis) = single_server();
+    let revision = || cluster.client(1, &["history"]).ok()["revision"].as_u64().unwrap();
+    let count = "MULTI; INCR n; GET n; EXEC";
+    let counted = |n: u32| format!(r#"OK QUEUED QUEUED [{n} "{n}"]"#);
+
+    // The last transaction is still open when the others are committed.
+    let replies = replies_to(&mut redis, &format!("{count}; {count}; {count}; MULTI; INCR n"));
+    assert_eq!(replies, format!("{} {} {} OK QUEUED", counted(1), counted(2), counted(3)));
+    assert_eq!(revision(), 2);
+    assert_eq!(replies_to(&mut redis, "DISCARD; GET n"), r#"OK "3""#);
+
+    // A transaction that fails leaves its neighbours alone.
+    for (failing, failed) in [
+        ("MULTI; INCR n; CAS n x y; EXEC", "OK QUEUED QUEUED nil"),
+        ("MULTI; INCR n; UNKNOWN; EXEC", "OK QUEUED ERR EXECABORT"),
+        ("MULTI; INCR n; DISCARD", "OK QUEUED OK"),
+        ("WATCH m; SET m 1; MULTI; INCR n; EXEC", "OK OK OK QUEUED nil"),
+        ("EXEC", "ERR"),
+    ] {
+        let replies = replies_to(&mut redis, &format!("SET n 0; {count}; {failing}; {count}"));
+        assert_eq!(replies, format!("OK {} {failed} {}", counted(1), counted(2)));
+    }
+}
+
+#[test]
+fn p6_pipelined_transactions_succeed_although_their_replies_are_too_large_together() {
+    let (_cluster, mut redis) = single_server();
+    cmd("SET").arg("large").arg("x".repeat(900_000)).exec(&mut redis).unwrap();
+    let replies = replies_to(&mut redis, &["MULTI; INCR n; GET large; EXEC"; 7].join("; "));
+    let expected: Vec<_> = (1..=7).map(|n| format!(r#"OK QUEUED QUEUED [{n} ""]"#)).collect();
+    assert_eq!(replies.matches('x').count(), 7 * 900_000);
+    assert_eq!(replies.replace('x', ""), expected.join(" "));
+}
+
+#[test]
 fn p6_pipelined_commands_succeed_although_their_replies_are_too_large_together() {
     let (_cluster, mut redis) = single_server();
     let large = |byte: u8| vec![byte; 1 << 20];

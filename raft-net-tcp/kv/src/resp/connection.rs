@@ -38,11 +38,12 @@ use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::store::error_reply;
-use super::transaction::RedisTransaction;
+use super::transaction::{RedisTransaction, TransactionCommand};
 use crate::local::download_log::DownloadLog;
 use crate::local::{LocalError, LocalStore};
 
 mod command_log;
+mod exec;
 mod login;
 mod pipelines;
 mod transactions;
@@ -304,6 +305,9 @@ impl RedisConnection {
         match command {
             // The body of an HTTP request from a malicious web page must not be executed as commands.
             Ok(RedisCommand::Http) | Err(ProtocolError::Http) => return self.close().await,
+            Ok(RedisCommand::Transaction(TransactionCommand::Exec)) if self.transaction.is_open() => {
+                Box::pin(self.exec()).await?;
+            }
             Ok(RedisCommand::Transaction(command)) => Box::pin(self.control_transaction(command)).await,
             // Between `MULTI` and `EXEC`, commands are only queued. As in Redis, `QUIT` takes effect at once.
             Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),

@@ -26,9 +26,9 @@ impl LocalStore {
 
     /// Executes the operations of an `EXEC`. A transaction that only reads becomes a query. In the log, its reads would
     /// cost every server time, and again at every replay (fault P6).
-    pub(super) async fn execute(&self, operations: &[Operation]) -> Result<Outcomes, LocalError> {
+    pub(super) async fn execute(&self, operations: &[&Operation]) -> Result<Outcomes, LocalError> {
         let Some(queries) = transaction::only_queries(operations) else {
-            return self.write(operations.iter().collect()).await;
+            return self.write(operations.iter().copied().collect()).await;
         };
         let replies = if queries.is_empty() { Vec::new() } else { self.read_all(queries).await? };
         Ok(transaction::outcome_of_reads(operations, replies))

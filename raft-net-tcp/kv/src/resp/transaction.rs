@@ -1,5 +1,6 @@
 //! The state of a Redis client's transaction, and its translation into operations of the store.
-//! `connection/transactions.rs` calls it for `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
+//! `connection/transactions.rs` calls it for `MULTI`, `DISCARD`, `WATCH` and `UNWATCH`, and `connection/exec.rs` for
+//! `EXEC`.
 //!
 //! Between `MULTI` and `EXEC`, commands are only queued. `EXEC` submits them as one transaction of the state machine,
 //! which first checks that no watched key has been written since `WATCH`:
@@ -172,8 +173,9 @@ impl RedisTransaction {
         out.error(error);
     }
 
-    /// Takes the operations for `EXEC`, or returns the error with which it fails.
-    pub(super) fn operations(&mut self) -> Result<Vec<Operation>, &'static str> {
+    /// Completes the operations for `EXEC`, or returns the error with which it fails. A transaction that
+    /// [can be grouped](Self::can_be_grouped) is complete as it is.
+    pub(super) fn finish(&mut self) -> Result<(), &'static str> {
         if self.has_error {
             return Err("EXECABORT Transaction discarded because of previous errors.");
         }
@@ -181,22 +183,43 @@ impl RedisTransaction {
             return Err("EXECABORT Transaction discarded because WATCH has failed: begin again with WATCH");
         }
 
-        let mut operations = core::mem::take(&mut self.operations);
         if self.has_branch() {
-            let commands = operations.split_off(self.watched);
-            operations.extend(Operation::branch(self.never_created.clone(), commands, Vec::new()));
+            let commands = self.operations.split_off(self.watched);
+            self.operations.extend(Operation::branch(self.never_created.clone(), commands, Vec::new()));
         }
-        Ok(operations)
+        Ok(())
     }
 
-    /// Returns each queued command with its outcomes, or `None` if nothing was applied.
-    pub(super) fn results(self, outcomes: Outcomes) -> Option<Vec<(RedisCommand, Vec<OperationOutcome>)>> {
-        // A watched key was written, or a `CAS` did not swap.
-        if !outcomes.is_committed() {
-            return None;
-        }
+    pub(super) fn operations(&self) -> &[Operation] {
+        &self.operations
+    }
 
-        let mut outcomes = Vec::from(outcomes).into_iter().skip(self.watched);
+    /// The size that counts towards the limit of a transaction.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether this transaction may share a commit with its neighbours in a pipeline: it writes, nothing can abort it,
+    /// and each of its commands could share one.
+    pub(super) fn can_be_grouped(&self) -> bool {
+        let mut commands = self.queue.iter().flatten().map(|(command, _)| command);
+        let writes = commands.clone().any(|command| matches!(command, RedisCommand::Write(_)));
+        let can_abort = self.watched > 0 || self.has_error || self.has_failed_watch;
+        let can_be_grouped = |command: &RedisCommand| match command {
+            RedisCommand::Write(write) => write.can_be_grouped(),
+            RedisCommand::Read(read) => read.can_be_grouped(),
+            _ => false,
+        };
+        writes && !can_abort && commands.all(can_be_grouped)
+    }
+
+    /// Takes this transaction's outcomes, and returns each queued command with its own. Returns `None` if the store has
+    /// skipped the commands.
+    pub(super) fn results(
+        self,
+        outcomes: &mut impl Iterator<Item = OperationOutcome>,
+    ) -> Option<Vec<(RedisCommand, Vec<OperationOutcome>)>> {
+        let mut outcomes = outcomes.skip(self.watched);
         if self.has_branch() {
             // If a missing key was created meanwhile, the store has skipped the commands.
             let branch = outcomes.next();
@@ -216,7 +239,7 @@ impl RedisTransaction {
 }
 
 /// Returns the queries of a transaction that consists only of reads, and otherwise `None`.
-pub(super) fn only_queries(operations: &[Operation]) -> Option<OneOrMore<&KvQuery>> {
+pub(super) fn only_queries<'a>(operations: &[&'a Operation]) -> Option<OneOrMore<&'a KvQuery>> {
     operations.iter().map(|it| if let Operation::Read { query, .. } = it { Some(&**query) } else { None }).collect()
 }
 
@@ -228,7 +251,7 @@ pub(super) fn query_replies(outcomes: impl IntoIterator<Item = OperationOutcome>
 
 /// Returns the outcomes that the state machine would give for a transaction that only reads. `replies` answer its first
 /// queries, which include those for the watched keys.
-pub(super) fn outcome_of_reads(operations: &[Operation], replies: Vec<QueryReply>) -> Outcomes {
+pub(super) fn outcome_of_reads(operations: &[&Operation], replies: Vec<QueryReply>) -> Outcomes {
     // The queries that did not fit into the response fail. A second request would read another state.
     let what = "the replies are too large: the limit is 1 MiB, or about 3000 keys of SCAN; split the transaction";
     let replies = replies.into_iter().chain(std::iter::repeat(QueryReply::Malformed { what: what.into() }));

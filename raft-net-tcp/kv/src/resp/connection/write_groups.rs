@@ -151,4 +151,4 @@ fn may_pass_in_parts(steps: &[Step], error: &LocalError) -> bool {
 
 /// Limits a group, because the store applies a transaction without a pause. This number of operations takes about a
 /// millisecond.
-const GROUPED_OPERATIONS_MAX: usize = 1024;
+pub(super) const GROUPED_OPERATIONS_MAX: usize = 1024;
