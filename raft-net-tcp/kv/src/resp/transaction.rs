@@ -202,15 +202,14 @@ impl RedisTransaction {
     /// Whether this transaction may share a commit with its neighbours in a pipeline: it writes, nothing can abort it,
     /// and each of its commands could share one.
     pub(super) fn can_be_grouped(&self) -> bool {
-        let mut commands = self.queue.iter().flatten().map(|(command, _)| command);
-        let writes = commands.clone().any(|command| matches!(command, RedisCommand::Write(_)));
+        let writes = self.operations.iter().any(|operation| !matches!(operation, Operation::Read { .. }));
         let can_abort = self.watched > 0 || self.has_error || self.has_failed_watch;
-        let can_be_grouped = |command: &RedisCommand| match command {
+        let can_be_grouped = |(command, _): &(RedisCommand, usize)| match command {
             RedisCommand::Write(write) => write.can_be_grouped(),
             RedisCommand::Read(read) => read.can_be_grouped(),
             _ => false,
         };
-        writes && !can_abort && commands.all(can_be_grouped)
+        writes && !can_abort && self.queue.iter().flatten().all(can_be_grouped)
     }
 
     /// Takes this transaction's outcomes, and returns each queued command with its own. Returns `None` if the store has
