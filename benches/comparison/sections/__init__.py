@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import bulk, distances, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis, sqlite, streams, threads, training
+from . import bulk, chain, distances, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis, sqlite
+from . import streams, threads, training, watch_memory
 
 # The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
 SERVER = "-p raftkv --features etcd --bin raftkv"
@@ -32,7 +33,7 @@ def by_name(*sections):
 
 
 PAGE_SECTIONS = by_name(
-    Section("protocol", protocol.measure, 25, runs=5, peers=protocol.peers, builds=("--manifest-path benches/peers/Cargo.toml",)),
+    Section("protocol", protocol.measure, 85, runs=5, peers=protocol.peers, builds=("--manifest-path benches/peers/Cargo.toml",)),
     Section("handle", handle.measure, 55, builds=("-p raft-benches --example handle",)),
     Section("streams", streams.measure, 70, runs=5, builds=(SERVER, "--manifest-path examples/grpc/Cargo.toml --example streams")),
     Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
@@ -41,10 +42,14 @@ PAGE_SECTIONS = by_name(
     Section("threads", threads.throughput, 140, runs=5, peers=grpc.peers, has_peers_beside_builds=True, variants=threads.variants),
     Section("thread-costs", threads.costs, 25, runs=5),
     Section("watches", grpc.watches, 25, peers=grpc.peers),
+    Section("watch-memory", watch_memory.measure, 120, runs=1, peers=grpc.peers),
     Section("lists", ranges.lists, 210, runs=1, peers=grpc.peers),
     Section("pages", ranges.pages, 60, runs=1, peers=grpc.peers),
     Section("renewals", grpc.renewals, 30, peers=grpc.peers),
     Section("redis", redis.measure, 70, runs=5, peers=redis.peers),
+    Section("features", features.beside_etcd, 170, peers=features.etcd_peers),
+    Section("redis-features", features.beside_redis, 25, peers=redis.peers),
+    Section("chain", chain.measure, 120),
     Section("profile", profile.measure, 200, runs=5, peers=profile.peers),
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
     Section("failover", grpc.failover, 25),
