@@ -4,6 +4,7 @@ import contextlib
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from ..processes import Failure, Servers, http_json, timed
 from ..results import MEASURED
@@ -50,6 +51,21 @@ class Databases(Servers):
         self.request(1, "PUT", "/members/4")
         self.query(4)
 
+    def written_bytes(self, id: int) -> int:
+        """The bytes that a server has written to files since its start. Linux counts each page that it makes dirty."""
+        counters = Path(f"/proc/{self.running[id].pid}/io").read_text()
+        return int(re.findall(r"^write_bytes: (\d+)", counters, re.MULTILINE)[0])
+
+    def bytes_written_for_join(self, before: dict[int, int]) -> int:
+        """The bytes that all servers have written for the new one, given each founder's earlier `written_bytes`."""
+        founders = {id: self.written_bytes(id) - count for id, count in before.items()}
+        # Only a leader writes a snapshot, so a founder that has never led shows what the client's writes cost each founder.
+        client = min((count for id, count in founders.items() if "leader of term" not in self.log(id)), default=0)
+        return sum(founders.values()) - len(founders) * client + self.written_bytes(4)
+
+    def database_bytes(self, id: int) -> int:
+        return (self.dir / f"data/sqlite-{id}/data.db").stat().st_size
+
 
 def measure(system):
     mib = system.scaled(1024)
@@ -58,10 +74,13 @@ def measure(system):
         follower = cluster.follower()
         with sampling(lambda: timed(lambda: cluster.insert(1))) as writes:
             restart = timed(lambda: cluster.restart(follower))
+            before = {id: cluster.written_bytes(id) for id in cluster.founders}
             copy = timed(cluster.join)
+            amplification = cluster.bytes_written_for_join(before) / cluster.database_bytes(4)
         if len({cluster.query(id, "count(*)") for id in cluster.running}) != 1:
             raise Failure("the servers have different numbers of rows")
     yield f"full copy of {mib:,} MiB to a new server, s", {MEASURED: copy}
+    yield "bytes written per byte copied", {MEASURED: amplification}
     yield "restart, s", {MEASURED: restart}
     yield "slowest write, s", {MEASURED: max(writes)}
     yield "highest heap of a server, MiB", {MEASURED: max(heaps)}
