@@ -18,8 +18,10 @@
 //! cargo run --features sqlite --example sqlite 2 join      # waits for: curl localhost:7511/members/2 -X PUT
 //! ```
 
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read, Seek as _, Write};
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +32,6 @@ use axum::http::{StatusCode, header};
 use axum::middleware::map_request;
 use axum::{Json, Router, routing};
 use raft_net_tcp::{Cause, Database, Error, MetadataRow, OnDisk, Options, Raft};
-use rusqlite::backup::{Backup, StepResult};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::types::{Value as Sql, ValueRef};
@@ -92,11 +93,6 @@ async fn import(options: Options, dir: String) -> Result<(), Cause> {
 
 /// Refuses a file that this example cannot replicate.
 fn check_importable(existing: &Connection) -> Result<(), Cause> {
-    // A restore changes neither the page size nor the encoding of the other servers' files.
-    let other_format = "SELECT 1 FROM pragma_page_size, pragma_encoding WHERE page_size != 4096 OR encoding != 'UTF-8'";
-    if existing.prepare(other_format)?.exists([])? {
-        return Err("the file needs pages of 4096 bytes, and UTF-8: sqlite3 old.db .dump | sqlite3 data.db".into());
-    }
     let mut schema = existing.prepare("SELECT sql FROM sqlite_schema WHERE sql NOT NULL")?;
     for sql in schema.query_map([], |row| row.get::<_, String>(0))? {
         let sql = sql?;
@@ -108,8 +104,8 @@ fn check_importable(existing: &Connection) -> Result<(), Cause> {
             eprintln!("warning: statements fail if they call {word}, so pass such values as parameters: {sql}");
         }
     }
-    for table in existing.prepare(QUOTED_TABLES)?.query_map([], |row| row.get::<_, String>(0))? {
-        let table = table?;
+    for table in table_names(existing)? {
+        let table = quote(&table);
         // This fails for a table without rowids.
         if let Ok(mut last) = existing.prepare(&format!("SELECT 1 FROM {table} WHERE rowid = ?"))
             && last.exists([i64::MAX])?
@@ -133,7 +129,7 @@ async fn query(raft: Server, Json(statement): Json<Statement>) -> Result<Json<Ro
     // The server catches up first, so that concurrent queries share that round trip.
     raft.read(|_| ()).await.map_err(failure)?;
     let _permit = READER.acquire().await;
-    let read = |sqlite: &Sqlite| block_in_place(|| run(&lock(&sqlite.reader), &statement));
+    let read = |sqlite: &Sqlite| block_in_place(|| sqlite.query(&statement));
     let result = raft.read_local(read).await.map_err(failure)?;
     let reply = result.map_err(bad_request)?;
     reply.map(Json).map_err(bad_request)
@@ -175,19 +171,50 @@ pub(crate) struct Statement {
 
 /// The database of one server.
 pub(crate) struct Sqlite {
-    /// Queries have their own connection, so they never see a part of a transaction.
-    pub(crate) reader: Mutex<Connection>,
-    pub(crate) writer: Mutex<Connection>,
+    /// Queries have their own connection, so they never see a part of a transaction. The second instance shares it, so
+    /// that a restore can reopen it on the new file. It is `None` after a restore has failed to do that.
+    pub(crate) reader: Arc<Mutex<Option<Connection>>>,
+    /// `None` in the second instance, which only runs queries.
+    writer: Option<Writer>,
+    dir: PathBuf,
+}
+
+/// The connection that changes the database, and the state that is only valid for its file.
+struct Writer {
+    connection: Mutex<Connection>,
     /// After a row with the highest rowid, SQLite would choose random ones.
     has_last_rowid: Arc<AtomicBool>,
+    checksum: Arc<Mutex<RunningChecksum>>,
     /// The main file, for snapshots. It stays open, because closing it would release the locks of SQLite.
     file: Arc<File>,
-    dir: PathBuf,
 }
 
 impl Sqlite {
     pub(crate) fn open(dir: &Path) -> Result<Self, Cause> {
+        let writer = Writer::open(dir)?;
+        let reader = open_for_queries(dir)?;
+        Ok(Self { reader: Arc::new(Some(reader).into()), writer: Some(writer), dir: dir.into() })
+    }
+
+    /// Runs a query on the committed data.
+    pub(crate) fn query(&self, statement: &Statement) -> Result<Result<Rows, String>, Cause> {
+        Ok(run(lock(&self.reader).as_ref().ok_or("the database is closed")?, statement)?)
+    }
+
+    /// Locks the writer's connection.
+    pub(crate) fn connection(&self) -> Result<MutexGuard<'_, Connection>, Cause> {
+        Ok(lock(&self.writer()?.connection))
+    }
+
+    fn writer(&self) -> Result<&Writer, Cause> {
+        Ok(self.writer.as_ref().ok_or("the database is not open for writing")?)
+    }
+}
+
+impl Writer {
+    fn open(dir: &Path) -> Result<Self, Cause> {
         fs::create_dir_all(dir)?;
+        finish_restore(dir)?;
         let mut writer = Connection::open(dir.join("data.db"))?;
         // A commit does not wait for the disk: the log has the statements until `flush`.
         writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA fullfsync=ON")?;
@@ -199,17 +226,18 @@ impl Sqlite {
             writer.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, move |_| Err::<i64, _>(refuse()))?;
         }
         let has_last_rowid = Arc::new(AtomicBool::new(false));
+        let checksum = Arc::new(Mutex::new(RunningChecksum::default()));
         let flag = has_last_rowid.clone();
-        writer.update_hook(Some(move |_, _: &str, _: &str, rowid| {
+        let hashes = checksum.clone();
+        writer.update_hook(Some(move |_, _: &str, table: &str, rowid| {
+            lock(&hashes).row_changed(table, rowid);
             if rowid == i64::MAX {
                 flag.store(true, Ordering::Relaxed);
             }
         }))?;
 
-        let mut reader = open_reader(dir)?;
-        reader.authorizer(Some(authorize))?;
         let file = File::open(dir.join("data.db"))?.into();
-        Ok(Self { reader: reader.into(), writer: writer.into(), has_last_rowid, file, dir: dir.into() })
+        Ok(Self { connection: writer.into(), has_last_rowid, checksum, file })
     }
 }
 
@@ -218,17 +246,17 @@ impl Database for Sqlite {
     type Reply = Result<Rows, String>;
 
     fn metadata_rows(&self) -> Result<Vec<MetadataRow>, Cause> {
-        let writer = lock(&self.writer);
+        let writer = self.connection()?;
         let mut select = writer.prepare("SELECT key, value FROM raft_records")?;
         Ok(select.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?)
     }
 
     fn has_data(&self) -> Result<bool, Cause> {
-        Ok(lock(&self.writer).prepare("SELECT 1 FROM sqlite_schema WHERE name != 'raft_records'")?.exists([])?)
+        Ok(self.connection()?.prepare("SELECT 1 FROM sqlite_schema WHERE name != 'raft_records'")?.exists([])?)
     }
 
     fn begin(&mut self) -> Result<(), Cause> {
-        Ok(lock(&self.writer).execute_batch("BEGIN IMMEDIATE")?)
+        Ok(self.connection()?.execute_batch("BEGIN IMMEDIATE")?)
     }
 
     fn apply(&mut self, statement: Statement) -> Result<Self::Reply, Cause> {
@@ -237,20 +265,20 @@ impl Database for Sqlite {
         }
 
         // A statement that fails must not undo the others of its batch.
-        let mut writer = lock(&self.writer);
+        let mut writer = self.connection()?;
         writer.execute_batch("SAVEPOINT command")?;
         writer.authorizer(Some(authorize))?;
         let reply = run(&writer, &statement)?;
         writer.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
 
-        let has_last_rowid = self.has_last_rowid.swap(false, Ordering::Relaxed);
+        let has_last_rowid = self.writer()?.has_last_rowid.swap(false, Ordering::Relaxed);
         let reply = if has_last_rowid { Err("the rowid is too high".into()) } else { reply };
         writer.execute_batch(if reply.is_ok() { "RELEASE command" } else { "ROLLBACK TO command; RELEASE command" })?;
         Ok(reply)
     }
 
     fn commit(&mut self, metadata_rows: impl Iterator<Item = MetadataRow>) -> Result<(), Cause> {
-        commit_with(&lock(&self.writer), metadata_rows)
+        commit_with(&*self.connection()?, metadata_rows)
     }
 
     /// Syncs the WAL. A checkpoint would skip the sync while a snapshot blocks it.
@@ -262,12 +290,12 @@ impl Database for Sqlite {
 
     /// After a complete checkpoint, the main file has all data. A read transaction then keeps later changes in the WAL.
     fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause> {
-        let is_blocked: bool = lock(&self.writer).query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
+        let is_blocked: bool = self.connection()?.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
         if is_blocked {
             return Err("a query blocks the checkpoint".into());
         }
         let frozen = open_reader(&self.dir)?;
-        let mut file = self.file.clone();
+        let mut file = self.writer()?.file.clone();
         frozen.execute_batch("BEGIN; SELECT count(*) FROM raft_records")?;
         Ok(move |out: &mut dyn Write| {
             file.rewind()?;
@@ -276,6 +304,8 @@ impl Database for Sqlite {
         })
     }
 
+    /// Builds the new database in a file of its own, and renames it into place. Copying it into the open database
+    /// would write it twice more, to the WAL and then to the main file.
     fn restore(
         &mut self,
         snapshot: &mut dyn Read,
@@ -284,16 +314,18 @@ impl Database for Sqlite {
         // The copy has a directory of its own, because a crash may leave it there together with its WAL.
         drop(fs::remove_dir_all(self.dir.join("raft-restore")));
         let temporary = tempfile::Builder::new().prefix("raft-restore").rand_bytes(0).tempdir_in(&self.dir)?;
-        let path = &temporary.path().join("copy.db");
-        io::copy(snapshot, &mut File::create(path)?)?;
-        let copy = Connection::open(path)?;
-        copy.execute_batch(&format!(
-            "PRAGMA synchronous=OFF; BEGIN; {CREATE_METADATA_TABLE}; DELETE FROM raft_records"
-        ))?;
-        commit_with(&copy, metadata_rows)?;
-        // One step replaces the database in one transaction.
-        let is_done = Backup::new(&copy, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
-        if is_done { Ok(()) } else { Err("the database is locked".into()) }
+        let path = temporary.path().join("copy.db");
+        write_copy(&path, snapshot, metadata_rows)?;
+
+        // Queries wait from here on. A snapshot that is still being written keeps the old file open and finishes with it.
+        let mut reader = lock(&self.reader);
+        *reader = None;
+        self.writer = None;
+        // This rename commits the restore. `Writer::open` does the rest, either now or after a crash.
+        fs::rename(&path, self.dir.join("restored.db"))?;
+        self.writer = Some(Writer::open(&self.dir)?);
+        *reader = Some(open_for_queries(&self.dir)?);
+        Ok(())
     }
 
     fn clear(&mut self) -> Result<(), Cause> {
@@ -302,23 +334,67 @@ impl Database for Sqlite {
 
     /// Hashes the schema and the rows, because the files of equal databases differ.
     fn checksum(&self) -> Result<u64, Cause> {
-        let writer = lock(&self.writer);
-        let mut checksum = hash_rows(&writer, "SELECT name, sql FROM sqlite_schema")?;
-        let mut tables = writer.prepare(QUOTED_TABLES)?;
-        for table in tables.query_map([], |row| row.get::<_, String>(0))? {
-            checksum = checksum.wrapping_add(hash_table(&writer, &table?)?);
-        }
-        Ok(checksum)
+        let connection = self.connection()?;
+        Ok(lock(&self.writer()?.checksum).update(&connection)?)
     }
 
     /// With a WAL, a long query delays no statement.
     fn reader(&self) -> Result<Option<Self>, Cause> {
-        Self::open(&self.dir).map(Some)
+        Ok(Some(Self { reader: self.reader.clone(), writer: None, dir: self.dir.clone() }))
     }
 }
 
+/// Writes a snapshot and its metadata rows to a new file, which is durable and needs no WAL when this returns.
+fn write_copy(
+    path: &Path,
+    snapshot: &mut dyn Read,
+    metadata_rows: impl Iterator<Item = MetadataRow>,
+) -> Result<(), Cause> {
+    let mut file = File::create(path)?;
+    let mut chunk = Vec::new();
+    while snapshot.take(SYNC_EVERY_BYTES).read_to_end(&mut chunk)? > 0 {
+        file.write_all(&chunk)?;
+        file.sync_data()?;
+        chunk.clear();
+    }
+
+    // Without a journal, the rows go straight to the file. A crash discards the whole copy anyway.
+    let copy = Connection::open(path)?;
+    copy.execute_batch("PRAGMA synchronous=OFF; PRAGMA journal_mode=OFF")?;
+    copy.execute_batch(&format!("BEGIN; {CREATE_METADATA_TABLE}; DELETE FROM raft_records"))?;
+    commit_with(&copy, metadata_rows)?;
+    Ok(file.sync_all()?)
+}
+
+/// Replaces the database by `restored.db`, if a restore has left that file. It is safe to repeat after a crash.
+///
+/// A rename alone is not enough, because SQLite would apply the old database's WAL to the new file. The WAL has
+/// committed transactions, however, so it may only be removed once `restored.db` is durable.
+fn finish_restore(dir: &Path) -> io::Result<()> {
+    let restored = dir.join("restored.db");
+    if !restored.try_exists()? {
+        return Ok(());
+    }
+    sync_directory(dir)?;
+    for name in ["data.db", "data.db-wal", "data.db-shm"] {
+        match fs::remove_file(dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result?,
+        }
+    }
+    sync_directory(dir)?;
+    fs::rename(restored, dir.join("data.db"))?;
+    // If `restored.db` came back after a power failure, the next start would remove the new WAL.
+    sync_directory(dir)
+}
+
+fn sync_directory(dir: &Path) -> io::Result<()> {
+    // Windows cannot open a directory in this way.
+    if cfg!(windows) { Ok(()) } else { File::open(dir)?.sync_all() }
+}
+
 /// Runs a statement. The inner error is the same on every server. The outer one, such as a full disk, is not.
-pub(crate) fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Result<Rows, String>> {
+fn run(connection: &Connection, statement: &Statement) -> rusqlite::Result<Result<Rows, String>> {
     match collect_rows(connection, statement) {
         Ok(rows) => Ok(Ok(rows)),
         Err(error) if is_deterministic(&error) => Ok(Err(error.to_string())),
@@ -399,6 +475,124 @@ fn authorize(context: AuthContext<'_>) -> Authorization {
     if is_private { Authorization::Deny } else { Authorization::Allow }
 }
 
+/// The sum of the hashes of all rows. It keeps partial sums, so that it only has to hash the rows near a change again.
+///
+/// The partial sums are in memory. A server therefore checks its real data once after each start and each restore.
+#[derive(Default)]
+struct RunningChecksum {
+    /// SQLite's counters for schema changes and for commits of other connections. The update hook reports neither.
+    versions: [i64; 2],
+    tables: HashMap<String, RowRanges>,
+}
+
+impl RunningChecksum {
+    fn row_changed(&mut self, table: &str, rowid: i64) {
+        if let Some(ranges) = self.tables.get_mut(table) {
+            ranges.row_changed(rowid);
+        }
+    }
+
+    /// Brings the partial sums up to date, and returns the checksum.
+    fn update(&mut self, connection: &Connection) -> rusqlite::Result<u64> {
+        let version = |name| connection.pragma_query_value(None, name, |row| row.get(0));
+        let versions = [version("schema_version")?, version("data_version")?];
+        if versions != self.versions {
+            *self = Self { versions, tables: HashMap::new() };
+        }
+
+        let mut checksum = hash_rows(connection, "SELECT name, sql FROM sqlite_schema")?;
+        for table in table_names(connection)? {
+            let hash = match self.sum_of_ranges(connection, &table) {
+                Ok(Some(hash)) => hash,
+                // A full scan gives the same sum, and can tell a row that cannot be computed from an I/O error.
+                Ok(None) | Err(_) => hash_table(connection, &quote(&table))?,
+            };
+            checksum = checksum.wrapping_add(hash);
+        }
+        Ok(checksum)
+    }
+
+    /// Returns `None` if the update hook does not report the changes of this table.
+    fn sum_of_ranges(&mut self, connection: &Connection, table: &str) -> rusqlite::Result<Option<u64>> {
+        if !connection.prepare(HAS_REPORTED_ROWIDS)?.exists([table])? {
+            return Ok(None);
+        }
+        let ranges = self.tables.entry(table.into()).or_insert_with(RowRanges::new);
+        let table = quote(table);
+        let mut sum = ranges.update(connection, &table)?;
+
+        // The hook reports every new or changed row, but not every row that disappears: it misses the rows that REPLACE
+        // deletes, a DELETE without WHERE, and the old rowid after an UPDATE. Each of these leaves too many rows in the
+        // sum. Counting is much faster than hashing, because it decodes no row.
+        if sum.rows != connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get::<_, i64>(0))? {
+            *ranges = RowRanges::new();
+            sum = ranges.update(connection, &table)?;
+        }
+        Ok(Some(sum.hash))
+    }
+}
+
+/// Divides a table into ranges of rowids. Each range extends from its key to the next one, and the first key is
+/// `i64::MIN`. A range has no sum if one of its rows has changed since it was hashed.
+struct RowRanges(BTreeMap<i64, Option<RowSum>>);
+
+#[derive(Default)]
+struct RowSum {
+    rows: i64,
+    hash: u64,
+}
+
+impl RowRanges {
+    fn new() -> Self {
+        Self([(i64::MIN, None)].into())
+    }
+
+    fn row_changed(&mut self, rowid: i64) {
+        if let Some((_, sum)) = self.0.range_mut(..=rowid).next_back() {
+            *sum = None;
+        }
+    }
+
+    /// Hashes the changed ranges, splits the long ones, and returns the sum of the whole table.
+    fn update(&mut self, connection: &Connection, table: &str) -> rusqlite::Result<RowSum> {
+        let all_rows = format!("SELECT rowid, * FROM {table}");
+        let seed = hash(0, all_rows.as_bytes());
+        let mut select = connection.prepare(&format!("{all_rows} WHERE rowid BETWEEN ? AND ? ORDER BY rowid"))?;
+        let changed = Vec::from_iter(self.0.iter().filter(|(_, sum)| sum.is_none()).map(|(first, _)| *first));
+        for first in changed {
+            let next = self.0.range((Bound::Excluded(first), Bound::Unbounded)).next();
+            let last = next.map_or(i64::MAX, |(next, _)| next - 1);
+            let mut parts = Vec::new();
+            let mut start = first;
+            let mut sum = RowSum::default();
+            let mut rows = select.query([first, last])?;
+            while let Some(row) = rows.next()? {
+                if sum.rows == RANGE_ROWS_MAX {
+                    parts.push((start, Some(std::mem::take(&mut sum))));
+                    start = row.get(0)?;
+                }
+                sum.add(&RowSum { rows: 1, hash: hash_row(seed, row)? });
+            }
+            // The range only counts as hashed once all its rows have been read without an error.
+            self.0.extend(parts);
+            self.0.insert(start, Some(sum));
+        }
+
+        // An empty range becomes a part of the previous one.
+        self.0.retain(|first, sum| *first == i64::MIN || sum.as_ref().is_some_and(|sum| sum.rows > 0));
+        let mut total = RowSum::default();
+        self.0.values().flatten().for_each(|sum| total.add(sum));
+        Ok(total)
+    }
+}
+
+impl RowSum {
+    const fn add(&mut self, other: &Self) {
+        self.rows += other.rows;
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+}
+
 /// Hashes the rows of a table. It may have no rowid, or a generated column that cannot be computed.
 /// These errors are the same on every server.
 fn hash_table(connection: &Connection, table: &str) -> rusqlite::Result<u64> {
@@ -414,11 +608,12 @@ fn hash_table(connection: &Connection, table: &str) -> rusqlite::Result<u64> {
 /// Adds up the hashes of the rows that a query returns. A sum does not depend on the order of the rows.
 fn hash_rows(connection: &Connection, sql: &str) -> rusqlite::Result<u64> {
     let mut statement = connection.prepare(sql)?;
-    let columns = statement.column_count();
     let seed = hash(0, sql.as_bytes());
-    let hash_row =
-        |row: &Row<'_>| (0..columns).try_fold(seed, |seed, column| Ok(hash_cell(seed, row.get_ref(column)?)));
-    statement.query_map([], hash_row)?.try_fold(0_u64, |sum, row| Ok(sum.wrapping_add(row?)))
+    statement.query_map([], |row| hash_row(seed, row))?.try_fold(0_u64, |sum, row| Ok(sum.wrapping_add(row?)))
+}
+
+fn hash_row(seed: u64, row: &Row<'_>) -> rusqlite::Result<u64> {
+    (0..row.as_ref().column_count()).try_fold(seed, |seed, column| Ok(hash_cell(seed, row.get_ref(column)?)))
 }
 
 fn hash_cell(seed: u64, cell: ValueRef<'_>) -> u64 {
@@ -447,8 +642,24 @@ fn open_reader(dir: &Path) -> rusqlite::Result<Connection> {
     Connection::open_with_flags(dir.join("data.db"), OpenFlags::SQLITE_OPEN_READ_ONLY)
 }
 
-pub(crate) fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
-    connection.lock().unwrap_or_else(PoisonError::into_inner)
+fn open_for_queries(dir: &Path) -> rusqlite::Result<Connection> {
+    let mut reader = open_reader(dir)?;
+    reader.authorizer(Some(authorize))?;
+    Ok(reader)
+}
+
+fn table_names(connection: &Connection) -> rusqlite::Result<Vec<String>> {
+    let mut select =
+        connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND name != 'raft_records'")?;
+    select.query_map([], |row| row.get(0))?.collect()
+}
+
+fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 const CREATE_METADATA_TABLE: &str = "CREATE TABLE IF NOT EXISTS raft_records (key INTEGER PRIMARY KEY, value BLOB)";
@@ -462,5 +673,13 @@ const NONDETERMINISTIC: &str = "random randomblob changes total_changes last_ins
     current_timestamp date time datetime julianday unixepoch strftime timediff sqlite_version sqlite_source_id
     sqlite_compileoption_get sqlite_compileoption_used fts5_source_id fts3_tokenizer";
 
-const QUOTED_TABLES: &str =
-    r#"SELECT format('"%w"', name) FROM sqlite_schema WHERE type = 'table' AND name != 'raft_records'"#;
+/// Returns a row if the update hook reports the changes of the table `?1`, and no column hides its rowids.
+const HAS_REPORTED_ROWIDS: &str = "SELECT 1 FROM pragma_table_list(?1)
+    WHERE type = 'table' AND NOT wr AND name NOT GLOB 'sqlite_*'
+    AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(?1) WHERE name = 'rowid' COLLATE NOCASE)";
+
+/// A change makes the checksum hash up to this many rows again. Each range takes about 64 bytes of memory.
+const RANGE_ROWS_MAX: i64 = 256;
+
+/// A restore syncs its copy in small steps, because one long sync would stall every log on the same disk.
+const SYNC_EVERY_BYTES: u64 = 4 << 20;
