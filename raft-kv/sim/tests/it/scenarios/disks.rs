@@ -168,13 +168,16 @@ fn d10_a_restored_server_waits_for_the_others_before_it_votes() {
 /// If the empty disk could vote, the lagging follower would become leader without the acknowledged entries.
 #[test]
 fn d8_a_server_with_lost_files_counts_as_a_new_one() {
-    let leader = run(world(3)).leader_at(Time::secs(9));
+    // The seed decides whether the operator takes over the rejoin, and may leave it unfinished.
+    let mut plan = world(3);
+    plan.seed = 18;
+    let leader = run(plan.clone()).leader_at(Time::secs(9));
     let followers: Vec<u32> = (1..=3).filter(|id| NodeId::from(*id) != leader).collect();
     let lags = followers[0];
     let loses = followers[1];
     let dies = Time::millis(4_050);
     let comes_back = Time::millis(5_250);
-    let observed = run(world(3)
+    let observed = run(plan
         .with(Time::millis(3_900), InjectedFault::Isolate { target: server(lags), lasts: Time::millis(400) })
         .with(Time::secs(4), InjectedFault::LostFiles { target: server(loses), down: Time::millis(100), torn: false })
         .with(dies, InjectedFault::Crash { target: server(number(leader)), down: comes_back - dies }));

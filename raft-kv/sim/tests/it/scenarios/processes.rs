@@ -13,7 +13,10 @@ fn p1_a_paused_leader_serves_no_stale_reads_when_it_continues() {
     let stop = InjectedFault::Pause { target: FaultTarget::Leader, lasts: Time::secs(3) };
     // The paused process is unreachable for a little longer, because the others close their connections.
     let cut = InjectedFault::Isolate { target: FaultTarget::Leader, lasts: Time::millis(3_100) };
-    let observed = run(world(3).with(Time::secs(2), cut).with(Time::secs(2), stop));
+    // The seed decides whether a client tries the paused server.
+    let mut plan = world(3);
+    plan.seed = 18;
+    let observed = run(plan.with(Time::secs(2), cut).with(Time::secs(2), stop));
     let old = observed.leader_at(Time::secs(2));
     assert_eq!(observed.when(|what| matches!(what, TraceEvent::Paused { server } if *server == old)), [Time::secs(2)]);
     let resumed = Time::secs(5);
