@@ -477,7 +477,8 @@ fn authorize(context: AuthContext<'_>) -> Authorization {
 
 /// The sum of the hashes of all rows. It keeps partial sums, so that it only has to hash the rows near a change again.
 ///
-/// The partial sums are in memory. A server therefore checks its real data once after each start and each restore.
+/// The partial sums are in memory, so a server hashes all its data after each start and each restore. In between, each
+/// checksum also hashes one unchanged range per table again, which eventually reveals damage anywhere in the file.
 #[derive(Default)]
 struct RunningChecksum {
     /// SQLite's counters for schema changes and for commits of other connections. The update hook reports neither.
@@ -534,7 +535,11 @@ impl RunningChecksum {
 
 /// Divides a table into ranges of rowids. Each range extends from its key to the next one, and the first key is
 /// `i64::MIN`. A range has no sum if one of its rows has changed since it was hashed.
-struct RowRanges(BTreeMap<i64, Option<RowSum>>);
+struct RowRanges {
+    sums: BTreeMap<i64, Option<RowSum>>,
+    /// The key of the range that was last hashed again as a check.
+    checked: i64,
+}
 
 #[derive(Default)]
 struct RowSum {
@@ -544,24 +549,31 @@ struct RowSum {
 
 impl RowRanges {
     fn new() -> Self {
-        Self([(i64::MIN, None)].into())
+        Self { sums: [(i64::MIN, None)].into(), checked: i64::MIN }
     }
 
     fn row_changed(&mut self, rowid: i64) {
-        if let Some((_, sum)) = self.0.range_mut(..=rowid).next_back() {
+        if let Some((_, sum)) = self.sums.range_mut(..=rowid).next_back() {
             *sum = None;
         }
     }
 
-    /// Hashes the changed ranges, splits the long ones, and returns the sum of the whole table.
+    /// Returns the key of the range after this one.
+    fn next_key(&self, key: i64) -> Option<i64> {
+        self.sums.range((Bound::Excluded(key), Bound::Unbounded)).next().map(|(next, _)| *next)
+    }
+
+    /// Hashes the changed ranges and the next one to check, splits the long ones, and returns the table's sum.
     fn update(&mut self, connection: &Connection, table: &str) -> rusqlite::Result<RowSum> {
+        self.checked = self.next_key(self.checked).unwrap_or(i64::MIN);
+        self.row_changed(self.checked);
+
         let all_rows = format!("SELECT rowid, * FROM {table}");
         let seed = hash(0, all_rows.as_bytes());
         let mut select = connection.prepare(&format!("{all_rows} WHERE rowid BETWEEN ? AND ? ORDER BY rowid"))?;
-        let changed = Vec::from_iter(self.0.iter().filter(|(_, sum)| sum.is_none()).map(|(first, _)| *first));
+        let changed = Vec::from_iter(self.sums.iter().filter(|(_, sum)| sum.is_none()).map(|(first, _)| *first));
         for first in changed {
-            let next = self.0.range((Bound::Excluded(first), Bound::Unbounded)).next();
-            let last = next.map_or(i64::MAX, |(next, _)| next - 1);
+            let last = self.next_key(first).map_or(i64::MAX, |next| next - 1);
             let mut parts = Vec::new();
             let mut start = first;
             let mut sum = RowSum::default();
@@ -574,14 +586,14 @@ impl RowRanges {
                 sum.add(&RowSum { rows: 1, hash: hash_row(seed, row)? });
             }
             // The range only counts as hashed once all its rows have been read without an error.
-            self.0.extend(parts);
-            self.0.insert(start, Some(sum));
+            self.sums.extend(parts);
+            self.sums.insert(start, Some(sum));
         }
 
         // An empty range becomes a part of the previous one.
-        self.0.retain(|first, sum| *first == i64::MIN || sum.as_ref().is_some_and(|sum| sum.rows > 0));
+        self.sums.retain(|first, sum| *first == i64::MIN || sum.as_ref().is_some_and(|sum| sum.rows > 0));
         let mut total = RowSum::default();
-        self.0.values().flatten().for_each(|sum| total.add(sum));
+        self.sums.values().flatten().for_each(|sum| total.add(sum));
         Ok(total)
     }
 }

@@ -146,7 +146,7 @@ fn a2_the_checksum_covers_a_change_by_another_program() {
 }
 
 #[test]
-fn the_checksum_hashes_only_the_rows_near_a_change() {
+fn a2_the_checksum_hashes_the_rows_near_a_change_and_checks_the_others_in_turn() {
     let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a, b AS (abs(a)))", "INSERT INTO t VALUES (1)"]);
     for _ in 0..12 {
         execute(&mut sqlite, "INSERT INTO t SELECT a FROM t").unwrap();
@@ -154,9 +154,11 @@ fn the_checksum_hashes_only_the_rows_near_a_change() {
     // Hashing a row computes its generated column, so this function counts the hashed rows.
     let hashed = Arc::new(AtomicU32::new(0));
     let counter = hashed.clone();
+    let damage = Arc::new(AtomicU32::new(0));
+    let computed = damage.clone();
     let count = move |_: &mut Context<'_>| {
         counter.fetch_add(1, Relaxed);
-        Ok(0)
+        Ok(computed.load(Relaxed))
     };
     sqlite.connection().unwrap().create_scalar_function("abs", 1, FunctionFlags::SQLITE_DETERMINISTIC, count).unwrap();
     sqlite.checksum().unwrap();
@@ -166,8 +168,14 @@ fn the_checksum_hashes_only_the_rows_near_a_change() {
     sqlite.commit(std::iter::empty()).unwrap();
     drop(sqlite.snapshot().unwrap());
     hashed.store(0, Relaxed);
-    sqlite.checksum().unwrap();
-    assert_eq!(hashed.load(Relaxed), 255);
+    let intact = sqlite.checksum().unwrap();
+    assert_eq!(hashed.load(Relaxed), 255 + 256);
+
+    // Every row changes without a statement. Each checksum finds one more of the 16 ranges.
+    damage.store(1, Relaxed);
+    let checksums: Vec<_> = (0..17).map(|_| sqlite.checksum().unwrap()).collect();
+    assert_eq!(BTreeSet::from_iter(checksums.iter().chain([&intact])).len(), 17);
+    assert_eq!(checksums[15], checksums[16]);
 }
 
 #[test]
