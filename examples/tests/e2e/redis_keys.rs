@@ -167,15 +167,18 @@ fn p6_pipelined_writes_succeed_although_they_are_too_much_work_together() {
 #[test]
 fn pipelined_writes_share_a_commit_with_the_reads_between_them() {
     let (cluster, mut redis) = single_server();
-    let replies = replies_to(
-        &mut redis,
-        "GETSET a 1; GET a; INCRBYFLOAT a 0.5; MGET a b; GETEX a EX 100; TTL a; INCRBYFLOAT a x; STRLEN a; \
-         SET b 7 GET; GETRANGE b 0 0; GETDEL a; EXISTS a b; TYPE a; SET c 1; GET c; KEYS *; GETDEL b",
-    );
-    let expected = r#"nil "1" "1.5" ["1.5" nil] "1.5" 100 ERR 3 nil "7" "1.5" 1 none OK "1" ["b" "c"] "7""#;
-    assert_eq!(replies, expected);
+    let revision = || cluster.client(1, &["history"]).ok()["revision"].as_u64().unwrap();
+    let commands = "GETSET a 1; GET a; INCRBYFLOAT a 0.5; MGET a b; GETEX a EX 100; TTL a; INCRBYFLOAT a x; STRLEN a; \
+         SET b 7 GET; GETRANGE b 0 0; GETDEL a; EXISTS a b; TYPE a; GETDEL b; GET b";
+    let expected = r#"nil "1" "1.5" ["1.5" nil] "1.5" 100 ERR 3 nil "7" "1.5" 1 none "7" nil"#;
+    let replies = replies_to(&mut redis, &format!("{}; SET c 1; KEYS *; DEL c", [commands; 3].join("; ")));
+    assert_eq!(replies, format!(r#"{} OK ["c"] 1"#, [expected; 3].join(" ")));
     // A new store has revision 1. Only `KEYS` has ended a group.
-    assert_eq!(cluster.client(1, &["history"]).ok()["revision"], 3);
+    assert_eq!(revision(), 3);
+
+    // The reads of a short pipeline stay out of the log.
+    assert_eq!(replies_to(&mut redis, "SET a 1; SET b 2; GET a; INCR a; GET a"), r#"OK OK "1" 2 "2""#);
+    assert_eq!(revision(), 5);
 }
 
 #[test]
@@ -220,7 +223,7 @@ fn p6_pipelined_commands_succeed_although_their_replies_are_too_large_together()
     let large = |byte: u8| vec![byte; 1 << 20];
     let mut commands = pipe();
     let mut expected = Vec::new();
-    for key in 0..5 {
+    for key in 0..20 {
         cmd("SET").arg(key).arg(large(key)).exec(&mut redis).unwrap();
         commands.get(key).getset(key, "new").get(key);
         expected.extend([large(key), large(key), b"new".to_vec()]);

@@ -93,6 +93,10 @@ pub(super) fn lacks_space(error: &LocalError) -> bool {
     refusal(error).is_some_and(crate::monitor::lacks_space)
 }
 
+pub(super) const fn is_overloaded(error: &LocalError) -> bool {
+    matches!(refusal(error), Some(Refusal::Overloaded))
+}
+
 const fn refusal(error: &LocalError) -> Option<&Refusal> {
     if let LocalError::Server(Error::NotApplied(Rejection::Refused(refusal))) = error { Some(refusal) } else { None }
 }

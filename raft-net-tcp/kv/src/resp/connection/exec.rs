@@ -53,6 +53,8 @@ impl RedisConnection {
                 outcomes => outcomes,
             };
             self.reply_to_transactions(group.drain(..part_len), outcomes).await;
+            // The transaction that caused a split may be done, so the parts grow again.
+            part_len *= 2;
             if !group.is_empty() {
                 // Each part may return megabytes of values, so apply backpressure before the next one.
                 self.flush().await?;

@@ -3,16 +3,17 @@
 //! One command at a time, each write would wait for its own commit. A *group* pays that once. It takes only the
 //! commands that have already arrived, so it adds no delay.
 //!
-//! A read in the log costs every server time (fault P6), so it only goes there if that saves a commit. The reads after
-//! a group's last write are an ordinary query:
+//! The reads divide a group into *runs* of writes. A read in the log costs every server time (fault P6), so the runs
+//! only share a transaction if that saves many commits. The reads after a transaction's last write are an ordinary
+//! query:
 //!
 //! ```text
-//!   SET a   GET a   INCR b   TTL a   SET c   GET b   GET c
-//!   └─────────── one transaction ────────┘   └ one query ┘
+//!   SET a   GET a   INCR b   TTL a   …   SET c   GET b   GET c
+//!   └───────────── one transaction ──────────┘   └ one query ┘
 //! ```
 //!
-//! The client must not notice this grouping. If the store refuses a group because of one command, or because its
-//! replies are too large in total, the group is split, so that the others still succeed.
+//! The client must not notice this grouping. If the store refuses a group, its runs are executed one by one. If it
+//! refuses a run because of one command, the run is split, so that the others still succeed.
 
 use std::time::Instant;
 
@@ -21,7 +22,7 @@ use raft_kv::store::{Operation, TRANSACTION_BYTES_MAX};
 use super::{ConnectionClosed, RedisConnection};
 use crate::local::LocalError;
 use crate::resp::command::{ReadCommand, RedisCommand, WriteCommand};
-use crate::resp::store::{error_reply, is_invalid, lacks_space};
+use crate::resp::store::{error_reply, is_invalid, is_overloaded, lacks_space};
 use crate::resp::transaction::query_replies;
 
 /// A write, and the reads that come before the next write.
@@ -36,7 +37,12 @@ impl RedisConnection {
     /// Executes the group that begins with `first`, and appends its replies.
     pub(super) async fn write(&mut self, first: WriteCommand) -> Result<(), ConnectionClosed> {
         let steps = self.group_writes(first);
-        self.execute_group(&steps).await
+        let runs = steps.split_inclusive(Step::has_reads);
+        if (2..SHARED_RUNS_MIN).contains(&runs.clone().count()) {
+            Box::pin(self.execute_parts(runs)).await
+        } else {
+            self.execute_group(&steps).await
+        }
     }
 
     /// Returns `first` and the commands that directly follow it, as many as fit into one transaction.
@@ -80,7 +86,13 @@ impl RedisConnection {
         let [earlier @ .., last] = steps else { return Ok(()) };
         match self.apply_group(earlier, &last.write).await {
             Ok(()) => {}
-            Err(error) if may_pass_in_parts(steps, &error) => return Box::pin(self.execute_halves(steps)).await,
+            // Without the reads between them, the runs are smaller and cheaper.
+            Err(error) if earlier.iter().any(Step::has_reads) && had_no_effect(&error) => {
+                return Box::pin(self.execute_parts(steps.split_inclusive(Step::has_reads))).await;
+            }
+            Err(error) if may_pass_in_halves(steps, &error) => {
+                return Box::pin(self.execute_parts(steps.chunks(steps.len().div_ceil(2)))).await;
+            }
             // The reads between the writes fail too. If the outcome is unknown, a separate read could see a write that
             // the client sent after it.
             Err(error) => {
@@ -89,13 +101,13 @@ impl RedisConnection {
                 (0..commands).for_each(|_| self.replies.error(&reply));
             }
         }
-        if last.reads.is_empty() { Ok(()) } else { Box::pin(self.execute_reads(&last.reads)).await }
+        if last.has_reads() { Box::pin(self.execute_reads(&last.reads)).await } else { Ok(()) }
     }
 
-    /// Retries each half of a group that had no effect.
-    async fn execute_halves(&mut self, steps: &[Step]) -> Result<(), ConnectionClosed> {
-        for half in steps.chunks(steps.len().div_ceil(2)) {
-            self.execute_group(half).await?;
+    /// Executes each part as a group of its own.
+    async fn execute_parts(&mut self, parts: impl Iterator<Item = &[Step]>) -> Result<(), ConnectionClosed> {
+        for part in parts {
+            self.execute_group(part).await?;
             // Each part may return megabytes of values, so apply backpressure before the next one.
             self.flush().await?;
         }
@@ -135,19 +147,31 @@ impl Step {
         Self { write, reads: Vec::new(), read_operations: Vec::new() }
     }
 
+    const fn has_reads(&self) -> bool {
+        !self.reads.is_empty()
+    }
+
     fn operations(&self) -> impl Iterator<Item = &Operation> {
         self.write.operations.iter().chain(&self.read_operations)
     }
 }
 
-/// Whether some commands of a failed group may succeed without the others. With these errors nothing was applied, so a
-/// retry is safe.
-fn may_pass_in_parts(steps: &[Step], error: &LocalError) -> bool {
-    // An invalid group may be due to one command, or to the total work. And a full store must still accept the deletes
-    // and the reads in a group (fault D17).
-    let needs_space = |step: &Step| step.write.may_grow() && step.reads.is_empty();
-    steps.len() > 1 && (is_invalid(error) || (lacks_space(error) && !steps.iter().all(needs_space)))
+/// Whether the store has refused a group because of its contents or its size, so that a retry is safe.
+fn had_no_effect(error: &LocalError) -> bool {
+    is_invalid(error) || lacks_space(error) || is_overloaded(error)
 }
+
+/// Whether some writes of a failed run may succeed without the others. With these errors nothing was applied, so a
+/// retry is safe.
+fn may_pass_in_halves(run: &[Step], error: &LocalError) -> bool {
+    // An invalid run may be due to one command, or to the total work. And a full store must still accept the deletes
+    // in a run (fault D17).
+    run.len() > 1 && (is_invalid(error) || (lacks_space(error) && !run.iter().all(|step| step.write.may_grow())))
+}
+
+/// The fewest runs that share a transaction. A server admits a command that returns values as if they had the maximum
+/// size, and only 16 of those fit into a batch. Many clients with shorter pipelines would therefore get slower.
+const SHARED_RUNS_MIN: usize = 16;
 
 /// Limits a group, because the store applies a transaction without a pause. This number of operations takes about a
 /// millisecond.
