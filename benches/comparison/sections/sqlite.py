@@ -73,10 +73,11 @@ def measure(system):
         cluster.fill(mib)
         follower = cluster.follower()
         with sampling(lambda: timed(lambda: cluster.insert(1))) as writes:
-            restart = timed(lambda: cluster.restart(follower))
             before = {id: cluster.written_bytes(id) for id in cluster.founders}
             copy = timed(cluster.join)
             amplification = cluster.bytes_written_for_join(before) / cluster.database_bytes(4)
+            # The restart comes last, because the extra writes of a restarted server aren't part of the copy.
+            restart = timed(lambda: cluster.restart(follower))
         if len({cluster.query(id, "count(*)") for id in cluster.running}) != 1:
             raise Failure("the servers have different numbers of rows")
     yield f"full copy of {mib:,} MiB to a new server, s", {MEASURED: copy}
