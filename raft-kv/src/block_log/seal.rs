@@ -42,7 +42,7 @@ use super::segments::Segments;
 use crate::crc::crc32c;
 use crate::disk::{Disk, DiskError, FileDisk, FileOperation};
 
-pub(super) const SEAL: &str = "seal";
+pub(crate) const SEAL: &str = "seal";
 
 const MAGIC: [u8; 8] = *b"raftend\n";
 

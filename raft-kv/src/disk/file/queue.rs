@@ -26,7 +26,7 @@ use super::device::Device;
 use super::directory::FileSystem;
 use super::pool::Pool;
 use super::{DiskError, HostDirectory};
-use crate::block_log::{RECEIVING, SEGMENT};
+use crate::block_log::{RECEIVING, SEAL, SEGMENT};
 use crate::disk::clear_buffer;
 use crate::log_limit::LogLimit;
 use crate::system::{ZEROS_SYNCED, ZEROS_WRITTEN};
@@ -313,8 +313,11 @@ impl WriteQueue {
             queue.sync_times.push_back(duration);
         }
 
-        // The next write reuses the buffer of the last one.
-        if let Some(QueuedOperation::Write { mut bytes, .. }) = operations.into_iter().next_back() {
+        // The next write reuses the buffer of the last one. A seal usually ends a burst of writes, and an idle group
+        // needs no buffer.
+        if let Some(QueuedOperation::Write { name, mut bytes, .. }) = operations.into_iter().next_back()
+            && name != SEAL
+        {
             clear_buffer(&mut bytes, self.device.groups());
             queue.spare_buffer = bytes;
         }
