@@ -4,7 +4,7 @@
 //! A check of the follower's progress would rarely notice this. The interval between snapshots grows with the state, so
 //! the second transfer usually ends in time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::message::Body;
 use raft_core::status::Notice;
@@ -20,8 +20,9 @@ pub(super) struct Transfers {
     open: BTreeMap<NodeId, Transfer>,
     /// The last entry that this process has applied or restored.
     applied: LogIndex,
-    /// The snapshots that the operator has requested, and that are not installed yet. They do not wait for transfers.
-    requested_snapshots: u32,
+    /// The snapshots that the operator has requested, and that are not installed yet: the entry that each must cover,
+    /// oldest first. They do not wait for transfers.
+    requested_snapshots: VecDeque<LogIndex>,
     /// Whether the current event is the response to a chunk. A chunk that follows a timeout shows no progress.
     is_after_response: bool,
 }
@@ -45,7 +46,8 @@ impl Oracle {
     /// [`Replica::create_snapshot`](raft_core::Replica::create_snapshot).
     pub(crate) fn snapshot_requested(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get(&id) {
-            server.tap.borrow_mut().transfers.requested_snapshots += 1;
+            let transfers = &mut server.tap.borrow_mut().transfers;
+            transfers.requested_snapshots.push_back(transfers.applied);
         }
     }
 }
@@ -73,8 +75,9 @@ impl Transfers {
                 }
                 _ => {}
             },
-            Action::Notice(Notice::SnapshotInstalled { .. }) if self.requested_snapshots > 0 => {
-                self.requested_snapshots -= 1;
+            Action::Notice(Notice::SnapshotInstalled { index, .. }) if !self.requested_snapshots.is_empty() => {
+                // A snapshot that was already in progress may lack the entry, so another one follows it.
+                self.requested_snapshots.pop_front_if(|covered| *covered <= *index);
                 self.open.clear();
             }
             // A snapshot that began before a transfer does not wait for it.
@@ -95,7 +98,7 @@ impl Transfers {
         let active = previous.filter(|open| open.idle_ticks < IDLE_TICKS_MAX);
         if let Some(open) = active
             && snapshot > open.applied_at_start.max(open.snapshot)
-            && self.requested_snapshots == 0
+            && self.requested_snapshots.is_empty()
         {
             let Transfer { snapshot: old, offset, .. } = open;
             return Err(format!(
