@@ -259,7 +259,7 @@ fn d2_after_a_clean_shutdown_damage_is_never_taken_for_a_torn_write() {
         }
         let held = read(&log);
         log.seal(LogIndex(0));
-        for kept in 0..=log.disk().unsynced() {
+        for kept in (0..=log.disk().unsynced()).rev().step_by(raft_suite::internals::stride()) {
             let sealed = log.disk().crash(kept, |_, _| true);
             assert_eq!(read(&open(sealed, LONG).unwrap()), held, "{kept}");
         }

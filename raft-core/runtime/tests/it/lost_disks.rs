@@ -62,7 +62,7 @@ async fn a_test_cluster_is_founded_at_its_start_so_any_server_can_stop_at_once()
 #[tokio::test(start_paused = true)]
 async fn m10_a_second_wipe_at_any_step_of_a_rejoin_leaves_a_voter() {
     // A rejoin takes about a second.
-    for delay_ms in (0..1500).step_by(60) {
+    for delay_ms in (0..1500).step_by(60 * raft_suite::internals::stride()) {
         let with_seed = |options: &mut RaftOptions| options.use_virtual_time(seed() + delay_ms);
         let mut cluster = TestCluster::start_with(3, |_| Journal::default(), with_seed).await;
         let leader = cluster.leader().await;

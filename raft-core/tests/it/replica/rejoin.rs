@@ -313,7 +313,8 @@ fn record_introductions(servers: &mut Servers) -> Vec<Message> {
 
 #[test]
 fn m10_a_late_introduction_of_the_old_disk_does_not_leave_a_voter_a_learner() {
-    for (delay, start) in (0..3 * ELECTION_TIMEOUT).flat_map(|delay| [voters, mixed_releases].map(|it| (delay, it))) {
+    let delays = (0..3 * ELECTION_TIMEOUT).step_by(raft_suite::internals::stride());
+    for (delay, start) in delays.flat_map(|delay| [voters, mixed_releases].map(|it| (delay, it))) {
         let mut servers = start();
         let late = record_introductions(&mut servers);
         servers.join(3);

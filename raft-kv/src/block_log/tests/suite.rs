@@ -6,7 +6,7 @@ use raft_suite::StorageHarness;
 
 use super::*;
 
-/// Crashes at every byte: with all sectors before it written, or every other one.
+/// Crashes at every byte, or at a sample of them: with all sectors before it written, or every other one.
 struct InMemory {
     step: u64,
     options: LogOptions,
@@ -29,11 +29,12 @@ impl StorageHarness for InMemory {
     }
 
     fn crash_points(&self, log: &Self::Storage) -> u64 {
-        2 * (1 + log.disk().unsynced())
+        2 * (1 + log.disk().unsynced().div_ceil(raft_suite::internals::stride() as u64))
     }
 
     fn crash(&mut self, log: Self::Storage, point: u64) -> Result<Self::Storage, String> {
-        let disk = log.disk().crash(point / 2, |_, sector| point.is_multiple_of(2) || sector % 2 == 0);
+        let kept = (point / 2 * raft_suite::internals::stride() as u64).min(log.disk().unsynced());
+        let disk = log.disk().crash(kept, |_, sector| point.is_multiple_of(2) || sector % 2 == 0);
         open(disk, self.options).map_err(|error| error.to_string())
     }
 
