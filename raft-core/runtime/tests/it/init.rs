@@ -9,7 +9,7 @@ use raft_runtime::{Error, InitError, Raft, RaftOptions, Rejection};
 use tokio::time::sleep;
 
 use crate::network::{Network, involves, lists_only_itself};
-use crate::support::{Command, Journal, journal, status};
+use crate::support::{Command, DEFAULT_TIMEOUT, Journal, journal, status};
 
 const THREE: [(u32, u32); 3] = [(1, 1), (2, 2), (3, 3)];
 
@@ -75,8 +75,9 @@ async fn a_repeated_init_waits_for_the_unfinished_one() {
     let network = Network::default();
     let [one, _two, _three] = start_three(&network, |_| ()).await;
     network.drop_if(|message| matches!(message.body, Body::PreVote(_) | Body::RequestVote(_)));
+    let impatient = one.with_timeout(DEFAULT_TIMEOUT);
     for _ in 0..2 {
-        assert!(matches!(one.init().await, Err(InitError::Request(Error::OutcomeUnknown))));
+        assert!(matches!(impatient.init().await, Err(InitError::Request(Error::OutcomeUnknown))));
     }
     network.heal();
     assert!(one.init().await.unwrap());
