@@ -106,7 +106,8 @@ impl Network {
         port.bind(([127, 0, 0, 1], 0).into()).unwrap();
         port.set_reuseaddr(true).unwrap();
         let address = port.local_addr().unwrap();
-        self.reserved.push(port);
+        // Only Linux lets a plain listener share the port with this socket.
+        self.reserved.extend(cfg!(target_os = "linux").then_some(port));
 
         let options = RaftOptions::new(id, [(id, address)]);
         let tls = Tls::load(&self.certs.path().join("certs"), id.0).unwrap();
