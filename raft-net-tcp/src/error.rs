@@ -64,15 +64,6 @@ pub enum TcpError {
         /// The address.
         address: SocketAddr,
     },
-    /// The options have both [`streams`](crate::TcpOptions::streams) and an address to listen on.
-    #[error("a server that runs on its service's streams opens no port: unset the option `listen`")]
-    ListensBesideStreams,
-    /// Another server is running on the same [`Streams`](crate::Streams).
-    #[error("another server is running on these streams: create one `Streams` for each server")]
-    StreamsInUse,
-    /// The server can't [accept](crate::Streams::accept) a stream at the moment.
-    #[error("the Raft server isn't running, or has too many new connections")]
-    NotAccepting,
     /// The operating system refuses the address.
     #[error("cannot listen on {address}: {source}")]
     Listen {
@@ -132,4 +123,13 @@ pub enum TcpError {
         /// Why it cannot be reached.
         cause: io::Error,
     },
+    /// The options have both [`streams`](crate::TcpOptions::streams) and an address to listen on.
+    #[error("a server that runs on its service's streams opens no port: unset the option `listen`")]
+    ListensBesideStreams,
+    /// Another server is running on the same [`Streams`](crate::Streams).
+    #[error("another server is running on these streams: create one `Streams` for each server")]
+    StreamsInUse,
+    /// The server can't [accept](crate::Streams::accept) a stream at the moment.
+    #[error("the Raft server isn't running, or has too many new connections")]
+    NotAccepting,
 }

@@ -7,6 +7,7 @@
 //! An open log is checked for damage in the background (`files/scrub.rs`), and a damaged one is repaired
 //! (`files/damaged.rs`). `files/stand_in.rs` lets a majority found a cluster without the other servers.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -49,6 +50,10 @@ pub struct BlockFiles {
     /// The background check of the open log. The first call of `check` begins it.
     scrub: Option<GroupScrub>,
 }
+
+// The locks of `parking_lot` would keep this type, and the options that hold it, from crossing `catch_unwind`.
+impl UnwindSafe for BlockFiles {}
+impl RefUnwindSafe for BlockFiles {}
 
 impl BlockFiles {
     /// Creates the storage with the default options. The directory is created if it does not exist. Only the owner can

@@ -4,6 +4,7 @@
 //! difference is who vouches for the other side: without our TLS, the service has to.
 
 use std::net::SocketAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -52,6 +53,10 @@ pub struct Streams {
     /// Leads to the server that uses these streams. It's closed once that server has stopped.
     server: Arc<Mutex<Option<mpsc::Sender<AcceptedStream>>>>,
 }
+
+// Without these, no options could cross `catch_unwind`, even if they have no streams.
+impl UnwindSafe for Streams {}
+impl RefUnwindSafe for Streams {}
 
 type Open = dyn Fn(String, Option<NodeId>) -> BoxFuture<'static, io::Result<(Socket, OtherSide)>> + Send + Sync;
 

@@ -8,6 +8,7 @@
 //! Virtual time has one thread, so nothing may block on other work there. Each place that would has a branch for it.
 
 use std::future::poll_fn;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -34,6 +35,9 @@ pub(crate) struct VirtualTime {
     start: Instant,
     rng: Mutex<ChaCha8Rng>,
 }
+
+// The public types that hold this one can cross `catch_unwind`, which the locks of `parking_lot` would prevent.
+impl RefUnwindSafe for VirtualTime {}
 
 impl Executor {
     pub(crate) const fn is_virtual(&self) -> bool {

@@ -7,6 +7,7 @@
 //! A thread compares the contents twice per second. Unlike notifications of the file system, this also works if a
 //! symbolic link is replaced, as in Kubernetes, and on network file systems.
 
+use std::panic::RefUnwindSafe;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,6 +33,9 @@ pub(super) struct WatchedFiles<C> {
     /// A copy of the validity of the certificate and of its authority, which needs no wait for a reload.
     validities: Mutex<[Option<Validity>; 2]>,
 }
+
+// The public types that hold this one can cross `catch_unwind`, which the locks of `parking_lot` would prevent.
+impl<C> RefUnwindSafe for WatchedFiles<C> {}
 
 /// The configuration of TLS for one version of the files.
 pub(super) trait Credentials: Sized + Send + Sync + 'static {

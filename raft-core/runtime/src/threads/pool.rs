@@ -13,6 +13,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::{self, Thread};
@@ -52,6 +53,9 @@ pub(crate) struct Pool {
     executor: Executor,
     state: Mutex<State>,
 }
+
+// The public types that hold this one can cross `catch_unwind`, which the locks of `parking_lot` would prevent.
+impl RefUnwindSafe for Pool {}
 
 #[derive(Default)]
 struct State {

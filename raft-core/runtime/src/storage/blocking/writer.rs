@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::panic::RefUnwindSafe;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -46,6 +47,9 @@ struct Committer<B> {
     /// This is the last field, so the channel closes after `backend` is released.
     results: Sender<Result<WriteId, String>>,
 }
+
+// The public types that hold this one can cross `catch_unwind`, which the locks of `parking_lot` would prevent.
+impl<B: RefUnwindSafe> RefUnwindSafe for Committer<B> {}
 
 /// The work that waits for the next commit.
 #[derive(Default)]
