@@ -49,6 +49,7 @@ impl RunPlan {
         plan.add_old_copies(&mut stream("old copies"));
         plan.limit_bytes_in_flight(&mut stream("bytes in flight"));
         plan.pause_lease_holders(&mut stream("paused leases"));
+        plan.add_rare_scenarios(&mut stream("rare scenarios"));
         plan.keep_only_requests(&mut stream("only requests"));
         plan.isolate_incidents(&mut stream("incidents"));
         plan.enlarge_ids(&mut stream("large ids"));

@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 
-use super::{FaultTarget, InjectedFault, ServerLimits};
+use super::{FaultTarget, InjectedFault, RunPlan, ScheduledFault, ServerLimits};
 use crate::time::{Rng, Time, between, chance};
 
 #[derive(Clone, Copy)]
@@ -66,6 +66,57 @@ impl FaultScenario {
             }
         }
     }
+}
+
+impl RunPlan {
+    /// A few plans repeat one further scenario, for a branch that the other faults rarely reach.
+    pub(super) fn add_rare_scenarios(&mut self, rng: &mut Rng) {
+        if self.shape.voters < 3 || self.faults.is_empty() || self.has_strict_deadlines() {
+            return;
+        }
+        let shape = &mut self.shape;
+        let election = shape.tick.times(u64::from(shape.election_ticks));
+        let scenario = if chance(rng, 50) {
+            lost_disk_responds_late
+        } else if shape.limits.tail_entries <= 3 && chance(rng, 150) {
+            shape.snapshot_task = election;
+            snapshots_collide
+        } else {
+            return;
+        };
+        let start = between(rng, Time::ZERO, Time(shape.duration.0 / 2));
+        let faults = repeat(8, election, || scenario(shape.voters, election, rng));
+        let scheduled = faults.into_iter().map(|(after, fault)| ScheduledFault { at: start + after, fault });
+        self.faults.extend(scheduled.filter(|timed| timed.at < shape.duration));
+    }
+}
+
+/// A follower loses its disk. Its last responses take so long that they arrive after the new disk has joined.
+fn lost_disk_responds_late(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Time, InjectedFault)> {
+    let leader = rng.random_range(1..=voters);
+    let follower = leader % voters + 1;
+    let lasts = Time(election.0 / 2);
+    let longer = between(rng, election.times(8), election.times(20));
+    let target = FaultTarget::Server(follower);
+    vec![
+        (Time::ZERO, InjectedFault::Transfer { to: leader }),
+        (election, InjectedFault::Detour { from: follower, to: leader, lasts, longer }),
+        (election + lasts, InjectedFault::LostFiles { target, down: Time::millis(20), torn: false }),
+        // The next attempt must not replace the leader before the responses have arrived.
+        (election + lasts + longer, InjectedFault::Transfer { to: leader }),
+    ]
+}
+
+/// A follower that was isolated receives a snapshot while it is creating its own. Each task of a snapshot must take an
+/// election timeout, so that the follower has only written its first chunks when the isolation ends.
+fn snapshots_collide(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Time, InjectedFault)> {
+    let target = FaultTarget::Server(rng.random_range(1..=voters));
+    let lasts = between(rng, election.times(8), election.times(12));
+    vec![
+        (Time::ZERO, InjectedFault::Isolate { target, lasts }),
+        (election.times(3), InjectedFault::Snapshot { target: FaultTarget::Leader }),
+        (lasts - election, InjectedFault::Snapshot { target }),
+    ]
 }
 
 /// A leader is isolated with a minority and appends entries that will be removed. The majority elects another leader,
