@@ -234,6 +234,10 @@ async fn n7_idle_connections_of_one_client_do_not_lock_out_others() {
     let cluster = Cluster::tuned(1, |options| options.tcp.connections.clients_max = 3);
     let mut other = cluster.connect(NodeId(1), 7001).await;
     let mut first = cluster.connect(NodeId(1), 7002).await;
+    // The server starts a connection's idle time after its handshake, and maybe on another thread than the next one's.
+    // A response shows that it has done so.
+    send(&mut first, &[RequestBody::Status]).await;
+    first.receive().await.unwrap();
     let _second = cluster.connect(NodeId(1), 7002).await;
     let connect = || cluster.connect_as(NodeId(1), None, identity(7003));
     wait_for("a free connection", connect, Result::is_ok).await.unwrap();
