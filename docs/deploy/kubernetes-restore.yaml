@@ -21,7 +21,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: raft
-      image: registry.example/raft:0.5.0
+      image: registry.example/raft:0.6.0
       command: [sleep, infinity]
       env:
         - {name: RAFT_PEERS, value: "1=raft-1.raft-peers:8001,2=raft-2.raft-peers:8001,3=raft-3.raft-peers:8001"}

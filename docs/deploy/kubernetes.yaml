@@ -56,7 +56,7 @@ spec:
           labelSelector: {matchLabels: {app: raft}}
       containers:
         - name: raft
-          image: registry.example/raft:0.5.0
+          image: registry.example/raft:0.6.0
           ports:
             - {name: raft, containerPort: 8001}
             - {name: etcd, containerPort: 2379}
