@@ -19,7 +19,7 @@ pub use crate::types::entry::skip::SkipDecision;
 pub use crate::types::founding::{EmptyServer, ListSource, Proposal};
 pub use crate::types::message::cluster_request::ClusterMessage;
 pub use crate::types::message::recovery::RecoveryMessage;
-pub use crate::types::message::{Forward, Greeting, Greeting28, StateDigest, StateReport, StateSource};
+pub use crate::types::message::{Forward, Greeting, OpeningGreeting, StateDigest, StateReport, StateSource};
 
 #[cfg(feature = "marks")]
 pub mod marks {

@@ -33,7 +33,6 @@ use crate::types::message::{Body, Message};
 use crate::types::settings::{OwnSettings, SharedSettings};
 use crate::types::{Digest, Entry, Incarnation, LineageId, LogIndex, NodeId, Term, WriteId};
 use extensions::founding::FOUNDING_TERM;
-use extensions::protocol_28::PeerProtocols;
 use extensions::slow_link::SlowTransfers;
 use state::configurations::Configurations;
 use state::disk_identity::{DiskIdentity, HandledMessage, ReplacementReport};
@@ -69,7 +68,6 @@ pub struct Node<S> {
     settings: OwnSettings,
     /// The peers that this server waits for, or refuses (`greeting.rs`).
     peers: KnownPeers,
-    protocols: PeerProtocols,
     /// This server's promise and proposal while it is empty (`founding.rs`). The promise is persistent.
     founding: Founding,
     /// The sender of the message that the current step handles, so that a response goes to the same disk. `None` for
@@ -183,7 +181,6 @@ impl<S: Storage> Node<S> {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
             settings: OwnSettings::new(shared_settings(&config, &storage)),
             peers: KnownPeers::new(start_wait_ticks, config.discovery_ticks),
-            protocols: PeerProtocols::default(),
             founding: Founding { promise: stored.promise(), ..Founding::default() },
             config,
             storage,
@@ -432,8 +429,8 @@ impl<S: Storage> Node<S> {
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
             Body::Receiving => self.on_peer_receiving(from),
-            Body::Greeting(_) | Body::Greeting28(_) | Body::Recovery(_) => {} // Handled above.
-            Body::Cluster(_) => {}                                            // For a `Replica`.
+            Body::Greeting(_) | Body::OpeningGreeting(_) | Body::Recovery(_) => {} // Handled above.
+            Body::Cluster(_) => {}                                                 // For a `Replica`.
             Body::Forward(request) => self.on_forward(from, *request),
             Body::ForwardResponse(response) => self.on_forward_response(from, *response),
         }

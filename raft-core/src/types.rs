@@ -34,9 +34,6 @@ pub(crate) mod version;
 /// Any number except 0 is a valid id. Only `u32` converts with `into`, so that an integer literal needs no suffix.
 /// Write `NodeId(id)` for a `u64`.
 ///
-/// Release 0.4.0 can't read an id above `u32::MAX`, so a cluster [refuses](crate::error::Refusal::LargeId) to add one
-/// while it may still be rolled back.
-///
 /// With serde, an id is a number. The exception is an id above `u32::MAX` in a binary format, which becomes the pair
 /// `(0_u32, id)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

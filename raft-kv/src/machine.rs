@@ -237,15 +237,6 @@ impl StateMachine for KvMachine {
         true
     }
 
-    fn has_new_rules(&self) -> bool {
-        // Only version 2 has tombstones, and release 0.4.0 lacks that version.
-        self.store.tombstones.is_some()
-    }
-
-    fn last_version_with_old_rules(&self) -> u32 {
-        1
-    }
-
     fn versions(&self) -> Versions {
         Versions { oldest: 1, newest: VERSION }
     }
@@ -323,7 +314,7 @@ fn count(len: usize) -> u64 {
 /// The newest version of the commands, replies and snapshots.
 ///
 /// Version 2 adds the tombstones and the servers' client URLs to the state. Activating it also raises the
-/// [limit on sessions](raft_typed::session::SessionLimits::default), which release 0.4.0 would not do.
+/// [limit on sessions](raft_typed::session::SessionLimits::default) in a cluster that still has the lower one.
 const VERSION: u32 = 2;
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ fn content(body: &Body) -> String {
         }
         Body::Recovery(message) => format!("Recovery {message}"),
         Body::Forward(_) | Body::ForwardResponse(_) | Body::Receiving => body.to_string(),
-        Body::Greeting(_) | Body::Greeting28(_) => {
+        Body::Greeting(_) | Body::OpeningGreeting(_) => {
             format!("Greeting{}", if body.asks_for_greeting() { "" } else { " response" })
         }
         Body::InstallSnapshot(chunk) => format!("InstallSnapshot {}", self::chunk(chunk)),

@@ -44,7 +44,6 @@
 //! * `world/old_machine.rs`: old machine
 //! * `world/operator.rs`: done is done; readiness; settled
 //! * `world/process.rs`: addresses; starts
-//! * `world/protocol_28.rs`: protocol 28
 //! * `world/quota.rs`: quota
 //! * `world/releases.rs`: versions
 //! * `world/requests.rs`: done is done; members stay; old machine; versions
@@ -346,14 +345,6 @@ impl Oracle {
     /// Whether the disk of a server has an entry or a snapshot.
     pub(crate) fn has_log(&self, id: NodeId) -> bool {
         self.servers.get(&id).is_some_and(|server| server.tap.borrow().durable.log.last() > LogIndex(0))
-    }
-
-    /// Whether the newest configuration of any server has `id` as a learner, or is taking its vote away.
-    pub(crate) fn has_log_without_voter(&self, id: NodeId) -> bool {
-        let lacks_vote = |held: &Configuration| held.is_member(id) && !held.voters().contains(&id);
-        self.servers
-            .values()
-            .any(|server| server.tap.borrow().configurations.back().is_some_and(|(_, it)| lacks_vote(it)))
     }
 
     /// Whether the operator has begun a new lineage.

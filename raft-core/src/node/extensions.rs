@@ -7,7 +7,6 @@
 //! * `initial_state.rs`: only a state that the servers have compared becomes the initial one.
 //! * `lineage.rs`: servers whose logs have different origins never work together.
 //! * `old_copy.rs`: a server that starts from an old copy of its disk doesn't outvote one that has the data.
-//! * `protocol_28.rs`: greetings for servers of the previous release.
 //! * `recovery.rs`: a running server helps a peer to repair its damaged storage.
 //! * `slow_link.rs`: a large message on a narrow link causes no election.
 //! * `state_digest.rs`: servers compare their states, to detect one that has diverged.
@@ -19,7 +18,6 @@ pub(crate) mod incarnation;
 mod initial_state;
 pub(crate) mod lineage;
 mod old_copy;
-pub(crate) mod protocol_28;
 pub(crate) mod recovery;
 pub(crate) mod slow_link;
 pub(crate) mod state_digest;

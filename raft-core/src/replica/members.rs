@@ -57,8 +57,8 @@ mod leader;
 mod origin;
 mod own;
 mod preferred;
-mod protocol_28;
 mod rejoin;
+mod release_0_5;
 mod removal;
 mod stop_check;
 
@@ -136,7 +136,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
         } else if change.ids().contains(&NodeId(0)) && !self.node.configuration().is_member(NodeId(0)) {
-            // Release 0.4.0 may have added such a member, and it must be possible to remove it.
+            // An old log may have such a member, and it must be possible to remove it.
             self.reply(request, Outcome::Refused(Refusal::ZeroId));
         } else if self.members.requests.len() >= REQUESTS_MAX {
             self.reply(request, Outcome::Refused(Refusal::Overloaded));
@@ -291,8 +291,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.refer_to_leader(from);
             }
             Content::Request(attempt) => {
-                let response = self.respond(from, is_other_disk, attempt);
-                let response = Content::Response(self.in_protocol_of(from, response));
+                let response = Content::Response(self.respond(from, is_other_disk, attempt));
                 self.send_cluster_message(from, self.contact(self.node.id()), response);
             }
             Content::ReplaceDisk(old) => {
@@ -392,11 +391,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let response = self.respond(id, false, &attempt);
             return self.on_response(id, &response);
         }
-        match attempt.change.ids().into_iter().find(|id| id.is_large()) {
-            // A server with a large id can't talk to release 0.4.0 anyway, and may have no leader until it is added.
-            Some(large) if !id.is_large() && !self.has_left_0_4() => self.send_attempt_with_large_id(attempt, large),
-            _ => self.send_to_leader(&Content::Request(attempt)),
-        }
+        self.send_to_leader(&Content::Request(attempt));
     }
 
     /// Sends a request to the leader. A server without one asks all peers.
@@ -410,16 +405,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Sends a cluster message at once. Like a greeting, it has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
-        self.send(self.cluster_message(to, contact, content));
-    }
-
-    fn cluster_message(&self, to: NodeId, contact: Option<Contact>, content: Content) -> Message {
         // An empty server names no lineage, so that it can ask to be added to any. But it replaces a disk only in the
         // lineage whose leader has addressed that disk.
         let is_open = self.node.may_change_lineage() && !matches!(content, Content::ReplaceDisk(_));
         let lineage = if is_open { LineageId::UNKNOWN } else { self.node.lineage() };
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
-        Message { lineage, ..self.node.message(to, Term(0), body) }
+        self.send(Message { lineage, ..self.node.message(to, Term(0), body) });
     }
 
     /// Returns `true` in one tick per heartbeat interval, in any role.

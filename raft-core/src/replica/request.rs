@@ -209,7 +209,7 @@ impl Default for Limits {
 }
 
 /// The room in a message beside its largest entry: 512 KiB of other entries, and all headers. With the default limits,
-/// the sum must stay within the 5 MiB that the transports written for release 0.4.0 accept.
+/// the sum must stay within the 5 MiB that a custom transport may accept at most.
 const MESSAGE_MARGIN_BYTES: usize = 960 << 10;
 
 /// A wait without a timeout of its own ends after this time without progress.

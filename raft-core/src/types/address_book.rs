@@ -161,11 +161,6 @@ impl AddressBook {
         members.map(|(id, entry)| (*id, entry.chosen.clone())).collect()
     }
 
-    /// Returns the part of this book that release 0.4.0 can read.
-    pub(crate) fn without_large_ids(&self) -> Self {
-        Self(self.0.iter().filter(|(id, _)| !id.is_large()).map(|(id, entry)| (*id, entry.clone())).collect())
-    }
-
     pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.0.keys().copied()
     }

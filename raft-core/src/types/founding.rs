@@ -81,7 +81,7 @@ pub enum InitRefusal {
     /// The server was started to join a cluster, so it only takes part in one that `init` creates.
     #[error("server {0} was started with the option join, so only init creates this cluster")]
     AwaitsInit(NodeId),
-    /// The server runs release 0.4.0, which founds a cluster in another way.
+    /// The server runs an older release, which founds a cluster in another way. This release never reports that.
     #[error("server {0} runs an older release: use the same release on all servers for the first start")]
     OlderRelease(NodeId),
     /// Release 0.4.0 has begun a first start on this server, and the server hasn't seen it finish.

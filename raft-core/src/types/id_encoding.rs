@@ -31,7 +31,7 @@ impl NodeId {
     #[doc(hidden)]
     pub const LONG_FORM_NAME: &str = "LargeNodeId";
 
-    /// Whether this id needs more than 32 bits, so that release 0.4.0 can't read it.
+    /// Whether this id needs more than 32 bits, and therefore the long form.
     #[doc(hidden)]
     #[must_use]
     pub const fn is_large(self) -> bool {

@@ -146,10 +146,10 @@ pub enum Body {
     /// A follower reports the digest of its state (`state_digest.rs`).
     #[doc(hidden)]
     StateDigest(Box<StateReport>),
-    /// A greeting in the shape and under the name that release 0.4.0 decodes (`protocol_28.rs`).
+    /// A server of the previous release asks for a greeting (`release_0_5.rs`).
     #[doc(hidden)]
     #[serde(rename = "Greeting")]
-    Greeting28(Box<Greeting28>),
+    OpeningGreeting(Box<OpeningGreeting>),
     /// From or to a server that repairs or resets its storage (`recovery.rs`).
     #[doc(hidden)]
     Recovery(Box<RecoveryMessage>),
@@ -178,11 +178,11 @@ impl Body {
         matches!(self, Self::AppendEntries(_) | Self::Heartbeat(_) | Self::InstallSnapshot(_) | Self::TimeoutNow)
     }
 
-    /// Whether this is a greeting, in either protocol.
+    /// Whether this is a greeting.
     #[must_use]
     #[doc(hidden)]
     pub const fn is_greeting(&self) -> bool {
-        matches!(self, Self::Greeting(_) | Self::Greeting28(_))
+        matches!(self, Self::Greeting(_) | Self::OpeningGreeting(_))
     }
 
     /// Whether this is a greeting that awaits a response.
@@ -191,7 +191,7 @@ impl Body {
     pub fn asks_for_greeting(&self) -> bool {
         match self {
             Self::Greeting(greeting) => !greeting.is_response,
-            Self::Greeting28(greeting) => !greeting.is_response,
+            Self::OpeningGreeting(greeting) => !greeting.is_response,
             _ => false,
         }
     }
@@ -218,13 +218,12 @@ pub struct Greeting {
     pub proposal: Option<Proposal>,
 }
 
-/// A [`Greeting`] of protocol 28. The fields with the same names have the same meaning.
+/// The content of [`Body::OpeningGreeting`]. It is only decoded, and no field is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "`Greeting` describes the fields")]
-pub struct Greeting28 {
+#[allow(missing_docs, reason = "the fields only give the layout")]
+pub struct OpeningGreeting {
     pub is_response: bool,
     pub is_empty: bool,
-    /// The servers with which the sender would found a cluster by itself.
     pub initial_members: Vec<NodeId>,
     pub receiver: Option<Incarnation>,
     pub settings: SharedSettings,

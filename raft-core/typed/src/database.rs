@@ -458,11 +458,6 @@ impl<D: Database> StateMachine for OnDisk<D> {
         self.sessions.raise_limit();
     }
 
-    fn has_new_rules(&self) -> bool {
-        // A database always begins with the default limits.
-        self.sessions.limits() != SessionLimits::default()
-    }
-
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {
         // Closing a database may lose the commits that are not durable. After an error, the server halts.
         if self.flush().is_err() {

@@ -190,10 +190,6 @@ impl<A: Application> StateMachine for Typed<A> {
         self.order = Order::Compared;
     }
 
-    fn has_new_rules(&self) -> bool {
-        self.order == Order::Compared
-    }
-
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {
         migrate(&mut self.clone());
     }

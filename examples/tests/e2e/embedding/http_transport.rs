@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use raft_core::config::SharedSettings;
-use raft_core::internals::Greeting28;
+use raft_core::internals::Greeting;
 use raft_core::message::Body;
 use raft_core::{Message, NodeId, Term};
 use raft_net_tcp::codec;
@@ -69,9 +69,17 @@ fn it_only_accepts_messages_from_servers_and_under_their_own_id() {
     let server = service.start(1);
     let mut settings = SharedSettings::default();
     settings.set("cluster", "another");
-    let greeting =
-        Greeting28 { is_response: true, is_empty: true, initial_members: Vec::new(), receiver: None, settings };
-    let body = codec::encode(&Message::new(NodeId(2), NodeId(1), Term(0), Body::Greeting28(greeting.into())));
+    let greeting = Greeting {
+        is_response: true,
+        is_empty: true,
+        receiver: None,
+        settings,
+        committed: Default::default(),
+        report: Err(raft_core::error::InitRefusal::Unusable(NodeId(3))),
+        initial_state_hash: 0,
+        proposal: None,
+    };
+    let body = codec::encode(&Message::new(NodeId(2), NodeId(1), Term(0), Body::Greeting(greeting.into())));
     let head = format!("POST /messages HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
     let request = [head.as_bytes(), &body].concat();
 

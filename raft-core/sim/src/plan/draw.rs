@@ -60,7 +60,7 @@ impl RunPlan {
     /// In some plans the servers have large ids. One of them must be a founder, or the cluster might refuse the others.
     fn enlarge_ids(&mut self, rng: &mut Rng) {
         let shape = &mut self.shape;
-        shape.has_large_ids = shape.voters > 1 && shape.first_start != FirstStart::PreviousRelease && chance(rng, 200);
+        shape.has_large_ids = shape.voters > 1 && chance(rng, 200);
         let enlarge = |id: &mut NodeId| *id = shape.id_of(number_of(*id));
         for ScheduledFault { fault, .. } in &mut self.faults {
             let InjectedFault::Request { change, .. } = fault else { continue };

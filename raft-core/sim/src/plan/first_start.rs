@@ -20,7 +20,7 @@ impl RunPlan {
                 (true, 1) => FirstStart::Ordinary,
                 (true, _) => FirstStart::OneJoins,
                 (false, 1) if !shape.has_moves => FirstStart::ListsOnlyItself,
-                (false, _) => pick(rng, &[FirstStart::SharedDirectory, FirstStart::PreviousRelease]),
+                (false, _) => pick(rng, &[FirstStart::SharedDirectory, FirstStart::UnrecordedDisk]),
             };
         }
         if chance(rng, 400) {

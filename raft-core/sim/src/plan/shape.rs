@@ -88,8 +88,8 @@ pub enum FirstStart {
     SharedDirectory,
     /// The only founder lists no other server, until it refuses to grow and the operator restarts it.
     ListsOnlyItself,
-    /// Release 0.4.0 has begun the cluster, and some servers still speak its protocol.
-    PreviousRelease,
+    /// The servers start from old logs, whose configuration lacks the last voter's disk.
+    UnrecordedDisk,
 }
 
 impl FirstStart {

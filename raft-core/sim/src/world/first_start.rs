@@ -45,7 +45,7 @@ impl FoundingHistory {
 impl<S: Storage> World<'_, S> {
     /// Whether the servers began empty, and have committed nothing yet.
     pub(super) fn is_founding(&self) -> bool {
-        self.oracle.committed() == LogIndex(0) && self.plan.shape.first_start != FirstStart::PreviousRelease
+        self.oracle.committed() == LogIndex(0) && self.plan.shape.first_start != FirstStart::UnrecordedDisk
     }
 
     /// Whether a cluster could begin although this founder loses its disk now: the others are a quorum.

@@ -21,7 +21,7 @@ impl<S: Storage> World<'_, S> {
     pub(super) fn send_as_foreign_leader(&mut self, id: NodeId, down: Time) -> Result<bool, Failure> {
         let has_recovered = self.oracle.has_recovered() || self.disaster.is_some();
         let shape = &self.plan.shape;
-        let began_alone = shape.voters == 1 && shape.first_start != FirstStart::PreviousRelease;
+        let began_alone = shape.voters == 1 && shape.first_start != FirstStart::UnrecordedDisk;
         let has_founded_alone = began_alone && id == NodeId(1) && !has_recovered;
         let Some(server) = self.servers.get_mut(id).filter(|server| server.disk_fails_until.is_none()) else {
             return Ok(false);

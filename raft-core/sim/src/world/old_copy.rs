@@ -20,7 +20,6 @@ use raft_core::{LogIndex, NodeId, Storage, Term};
 use super::recovery::Backup;
 use super::server::ServerInput;
 use super::{World, WorldEvent};
-use crate::plan::FirstStart;
 use crate::report::Failure;
 use crate::time::{Time, between};
 use crate::trace::TraceEvent;
@@ -59,10 +58,8 @@ impl<S: Storage> World<'_, S> {
     /// Stops a server for a moment to copy its disk, and queues the restore. Returns `false` if the fault is skipped.
     pub(super) fn copy_disk(&mut self, id: NodeId, age: Time) -> bool {
         let shape = &self.plan.shape;
-        // The copy has no database. A host's power cut would hit other groups, and release 0.4.0 reports no commits.
-        let is_supported = (self.simulation.machine)().durable().is_none()
-            && shape.hosting.is_none()
-            && shape.first_start != FirstStart::PreviousRelease;
+        // The copy has no database. A host's power cut would hit other groups.
+        let is_supported = (self.simulation.machine)().durable().is_none() && shape.hosting.is_none();
         let is_sound = self.servers.get(id).is_some_and(|server| server.disk_fails_until.is_none() && !server.is_lost);
         if !is_supported || !is_sound || self.disk_copy.is_some() || self.disaster.is_some() {
             return false;

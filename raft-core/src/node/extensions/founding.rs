@@ -189,7 +189,9 @@ impl<S: Storage> Node<S> {
         }
         // The next disk would otherwise only learn of its turn when it asks again.
         if has_advanced {
-            founders.into_iter().for_each(|founder| self.announce(founder, proposal.members.incarnation(founder)));
+            for founder in founders {
+                self.send_greeting(founder, proposal.members.incarnation(founder), true);
+            }
         }
     }
 
@@ -276,7 +278,7 @@ impl<S: Storage> Node<S> {
         self.founding.reported = obstacles;
     }
 
-    /// Warns after a start about voters that release 0.4.0 or a change of the options has left unprotected.
+    /// Warns after a start about voters that an old log or a change of the options has left unprotected.
     fn report_weak_voters(&mut self) {
         let members = self.configurations.current().clone();
         if self.config.would_found_alone() && members.voters().len() > 1 {

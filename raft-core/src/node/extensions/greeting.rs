@@ -69,11 +69,8 @@ impl<S: Storage> Node<S> {
         if !message.to_incarnation.matches(self.identity.incarnation) {
             return Ok(());
         }
-        self.protocols.record(message, self.configurations.current().is_member(message.from), self.now);
-        match &message.body {
-            Body::Greeting(greeting) => self.on_greeting(message, greeting)?,
-            Body::Greeting28(greeting) => self.on_greeting_28(message, greeting)?,
-            _ => {}
+        if let Body::Greeting(greeting) = &message.body {
+            self.on_greeting(message, greeting)?;
         }
         self.answer_greeting(message);
         self.resume_campaign()
@@ -100,7 +97,7 @@ impl<S: Storage> Node<S> {
             Body::Greeting(greeting) if !greeting.is_response => {
                 self.send_greeting(message.from, message.from_incarnation, true)
             }
-            Body::Greeting28(greeting) if !greeting.is_response => self.answer_greeting_28(message),
+            Body::OpeningGreeting(_) => self.answer_opening_greeting(message),
             _ => {}
         }
     }
@@ -152,7 +149,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Records what a greeting reports, and refuses or accepts its sender.
-    pub(in crate::node) fn on_greeting(&mut self, message: &Message, greeting: &Greeting) -> Result<(), Fault> {
+    fn on_greeting(&mut self, message: &Message, greeting: &Greeting) -> Result<(), Fault> {
         let Message { from, lineage, .. } = *message;
         // An empty sender is no evidence that the data of its lineage still exists, so it doesn't pass the id on.
         let has_data = lineage.is_known() && !greeting.is_empty;
@@ -255,24 +252,19 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Begins an exchange of greetings.
+    /// Begins an exchange of greetings with any process that uses this id.
     fn greet(&mut self, to: NodeId) {
-        self.actions.push(Action::Send(self.opening_greeting(to)));
-    }
-
-    /// Sends a greeting that needs no response, because it only passes on news.
-    pub(in crate::node) fn announce(&mut self, to: NodeId, disk: Incarnation) {
-        if self.protocols.speaks_29(to) { self.send_greeting(to, disk, true) } else { self.greet(to) }
+        self.send_greeting(to, Incarnation::UNKNOWN, false);
     }
 
     /// Sends a greeting to one disk. It has no term and only reports a promise that is durable, so it waits for no write.
-    pub(in crate::node) fn send_greeting(&mut self, to: NodeId, disk: Incarnation, is_response: bool) {
+    pub(crate) fn send_greeting(&mut self, to: NodeId, disk: Incarnation, is_response: bool) {
         let message = self.message(to, Term(0), Body::Greeting(Box::new(self.greeting(to, is_response))));
         self.actions.push(Action::Send(Message { to_incarnation: disk, ..message }));
     }
 
     /// Describes this server to a peer.
-    pub(in crate::node) fn greeting(&self, to: NodeId, is_response: bool) -> Greeting {
+    fn greeting(&self, to: NodeId, is_response: bool) -> Greeting {
         let configuration = self.configurations.current();
         Greeting {
             is_response,

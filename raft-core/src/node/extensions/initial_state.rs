@@ -37,8 +37,8 @@ impl<S: Storage> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn may_write_initial_state(&self) -> bool {
-        // These servers don't exchange their hashes.
-        let is_uncompared = !self.identity.incarnation.is_known() || self.was_founded_by_0_4();
+        // Servers without incarnations don't exchange their hashes.
+        let is_uncompared = !self.identity.incarnation.is_known();
         let agrees = |id| id == self.config.id || self.peers.had_same_initial_state(id);
         is_uncompared || self.configurations.current().is_quorum(agrees)
     }

@@ -68,7 +68,7 @@ impl<S: Storage> Node<S> {
             // These need no response. A pre-vote and a greeting never get here, because their terms are not compared.
             Body::PreVote(_)
             | Body::Greeting(_)
-            | Body::Greeting28(_)
+            | Body::OpeningGreeting(_)
             | Body::Cluster(_)
             | Body::Recovery(_)
             | Body::PreVoteResponse(_)

@@ -54,10 +54,7 @@ impl<M: StateMachine> Import<M> {
         for previous in stored_version..version {
             machine.migrate(previous + 1);
         }
-        // With an older version, the cluster may still be rolled back to release 0.4.0.
-        if version.max(stored_version) == supported.newest {
-            machine.adopt_new_rules();
-        }
+        machine.adopt_new_rules();
         match machine.durable().and_then(|database| database.failure()) {
             Some(error) => Err(error.into()),
             None => Ok(Self { machine, version: version.max(stored_version) }),

@@ -216,14 +216,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The book dates the changes of the list with the commit index. With an outdated index, an older `add` would
         // count as newer than the list.
         if is_due && (self.node.has_committed_in_term() || self.read_readiness() == Readiness::Ready) {
-            let has_left_0_4 = self.has_left_0_4();
             let own = &mut self.members.addresses;
             own.book.update(self.node.configuration(), commit_index);
             own.invalidate_peers();
             own.updated_with = Some(index);
-            // The list may name a future member with a large id, which would make the book unreadable after a rollback.
-            own.unstored =
-                Some(if has_left_0_4 { own.book.to_bytes() } else { own.book.without_large_ids().to_bytes() });
+            own.unstored = Some(own.book.to_bytes());
         }
 
         // The storage may skip this write, for example while its disk is full. So it is repeated until the storage

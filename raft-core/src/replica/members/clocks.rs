@@ -12,8 +12,7 @@
 //! A message may arrive long after the replica last learned the time, so it's queued until the next poll, which
 //! has the current time.
 
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
+use alloc::collections::{BTreeMap, VecDeque};
 use core::time::Duration;
 
 use crate::replica::Replica;
@@ -29,7 +28,7 @@ use crate::types::message::{Body, Message};
 pub(super) struct VoterClocks {
     voters: BTreeMap<NodeId, VoterClock>,
     /// The messages for the next poll.
-    received: Vec<(NodeId, Received)>,
+    received: VecDeque<(NodeId, Received)>,
     /// Whether the next poll checks which voters to ask.
     is_check_due: bool,
     /// This server's wall clock, since 1970. `None` if its caller doesn't set the time.
@@ -48,16 +47,17 @@ struct VoterClock {
     ask_at: u64,
     /// The number of attempts since its last response.
     attempts: u32,
-    /// Whether the voter is to get a question as soon as it has shown that it understands one (`protocol_28.rs`).
-    is_question_due: bool,
+    /// The tick of its last response.
+    responded_at: Option<u64>,
 }
 
 /// A message about clocks that waits for the next poll.
 #[derive(Debug)]
 enum Received {
-    /// The sender wants to compare clocks (`protocol_28.rs`).
+    /// The sender wants to compare clocks (`release_0_5.rs`).
     Opening,
-    Question(ClockQuestion),
+    /// The sender asks for this server's clock. `is_other_disk` is whether its own responses would be ignored.
+    Question { question: ClockQuestion, is_other_disk: bool },
     /// The sender's wall clock, since 1970.
     Response(ClockQuestion, Duration),
 }
@@ -70,6 +70,16 @@ type Offset = i128;
 struct OffsetRange {
     low: Offset,
     high: Offset,
+}
+
+impl Message {
+    /// Whether this message is part of a comparison of wall clocks.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn compares_clocks(&self) -> bool {
+        let Body::Cluster(message) = &self.body else { return false };
+        matches!(message.content, Content::AskClock(_) | Content::Clock(..)) || self.opens_clock_exchange()
+    }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -118,7 +128,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A process with the id of a member but another disk must not report in its name.
         let is_other_disk = !self.node.incarnation_of(message.from).matches(message.from_incarnation);
         let received = match body.content {
-            Content::AskClock(question) => Received::Question(question),
+            Content::AskClock(question) => Received::Question { question, is_other_disk },
             Content::Clock(..) if is_other_disk => return,
             Content::Clock(question, unix) => Received::Response(question, unix),
             _ => Received::Opening,
@@ -126,7 +136,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_for_this_server = message.to == self.node.id() && message.from != message.to;
         let clocks = &mut self.members.clocks;
         if is_for_this_server && clocks.own_unix.is_some() && clocks.received.len() < RECEIVED_MAX {
-            clocks.received.push((message.from, received));
+            clocks.received.push_back((message.from, received));
         }
     }
 
@@ -139,13 +149,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.follow_voters();
             self.ask_due_voters();
         }
-        while let Some((from, message)) = self.members.clocks.received.pop() {
+        while let Some((from, message)) = self.members.clocks.received.pop_front() {
             match message {
                 Received::Opening => self.ask_for_clock(from),
-                Received::Question(question) => {
+                Received::Question { question, is_other_disk } => {
                     self.send_cluster_message(from, None, Content::Clock(question, own_unix));
-                    if self.members.clocks.voters.get(&from).is_some_and(|voter| voter.is_question_due) {
-                        self.ask_for_clock(from);
+                    if !is_other_disk {
+                        self.ask_in_return(from);
                     }
                 }
                 Received::Response(question, unix) => self.record_clock(from, question, unix),
@@ -175,16 +185,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         while let Some((id, voter)) = self.members.clocks.voters.iter_mut().find(|(_, voter)| voter.ask_at <= now) {
             voter.ask_at = now + timeout * (1 << voter.attempts).min(INTERVAL_TIMEOUTS);
             voter.attempts = (voter.attempts + 1).min(INTERVAL_TIMEOUTS.ilog2());
-            voter.is_question_due = true;
             let id = *id;
-            self.open_clock_exchange(id);
+            self.ask_for_clock(id);
+        }
+    }
+
+    /// Asks a voter that has just asked this server, because it may have restarted or its clock may have jumped. A
+    /// question that follows the voter's response is itself a return question, and ends the exchange.
+    fn ask_in_return(&mut self, id: NodeId) {
+        let now = self.node.now();
+        let interval = u64::from(self.node.config().heartbeat_ticks);
+        let Some(voter) = self.members.clocks.voters.get(&id) else { return };
+        if voter.responded_at.is_none_or(|tick| now >= tick + interval) {
+            self.ask_for_clock(id);
         }
     }
 
     fn ask_for_clock(&mut self, id: NodeId) {
-        if let Some(voter) = self.members.clocks.voters.get_mut(&id) {
-            voter.is_question_due = false;
-        }
         let question = ClockQuestion { boot_id: self.members.last_token.boot_id, asked_at: self.time };
         self.send_cluster_message(id, None, Content::AskClock(question));
     }
@@ -195,12 +212,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if question.boot_id != self.members.last_token.boot_id || question.asked_at > self.time {
             return;
         }
-        let ask_at = self.node.now() + self.election_timeouts(INTERVAL_TIMEOUTS);
+        let now = self.node.now();
+        let ask_at = now + self.election_timeouts(INTERVAL_TIMEOUTS);
         let Some(voter) = self.members.clocks.voters.get_mut(&from) else { return };
         let measured = OffsetRange { low: offset(unix, self.time), high: offset(unix, question.asked_at) };
         // A slow response must not blur a precise result. One that contradicts it shows that the clock has changed.
         let offset = voter.offset.and_then(|known| known.intersection(measured)).unwrap_or(measured);
-        *voter = VoterClock { offset: Some(offset), ask_at, ..VoterClock::default() };
+        *voter = VoterClock { offset: Some(offset), ask_at, attempts: 0, responded_at: Some(now) };
         self.update_median();
     }
 

@@ -305,11 +305,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Plans a change of server `id` that does not wait for a new voter that is catching up.
     ///
     /// `change` is applied to the current members, for now, and to the members of the pending change, for later.
-    pub(super) fn plan_at_once(
-        &self,
-        id: NodeId,
-        change: impl Fn(&Configuration) -> MembershipChange,
-    ) -> Result<Plan, Refusal> {
+    fn plan_at_once(&self, id: NodeId, change: impl Fn(&Configuration) -> MembershipChange) -> Result<Plan, Refusal> {
         let current = self.node.configuration();
         let deferred = self.pending_change().map(|pending| change(&pending.configuration()));
         let mut future_voters = deferred.iter().flat_map(|change| &change.voters).copied();
@@ -448,7 +444,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 }
 
 /// Returns the change to the members of `current` without server `id`.
-pub(super) fn without_member(current: &Configuration, id: NodeId) -> MembershipChange {
+fn without_member(current: &Configuration, id: NodeId) -> MembershipChange {
     let without = |ids: &[NodeId]| ids.iter().copied().filter(|member| *member != id).collect();
     let voters = without(current.voters());
     let learners = without(current.learners());

@@ -38,7 +38,7 @@ pub(super) struct OpenRequest {
 pub(super) enum Owner {
     /// A caller that has asked for an `Operation::Change`.
     Caller(RequestId),
-    /// This server, which asks for its vote at the end of a rejoin (`protocol_28.rs`).
+    /// This server, which asks for its vote at the end of a rejoin (`release_0_5.rs`).
     Rejoin,
     /// This server, which asks for the leadership.
     PreferredLeader,
@@ -78,11 +78,6 @@ impl OpenRequest {
     /// Returns the version of the state machine, if this request is an activation.
     pub(super) const fn activated_version(&self) -> Option<u32> {
         if let ClusterRequest::Activate { version } = self.attempt.change { Some(version) } else { None }
-    }
-
-    /// Whether `attempt` is the current one.
-    pub(super) fn has_attempt(&self, attempt: &Attempt) -> bool {
-        self.attempt.token == attempt.token
     }
 
     pub(super) const fn is_confirmed(&self) -> bool {

@@ -17,7 +17,7 @@
 //! first response. It could be a second machine with the same id, so the leader [confirms](Transport::confirm_address)
 //! that the member's address reaches it. Neither server ever names another disk.
 //!
-//! Release 0.4.0 knows no vacancy, so a cluster in which it runs takes another way (`protocol_28.rs`).
+//! A leader of the previous release may take another way (`release_0_5.rs`).
 //!
 //! The server passes through these phases. The rejoin ends once it has its former role, or was removed.
 //!
@@ -236,10 +236,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         let is_vacant = member.disk.is_vacant();
-        let must_give_up_vote = has_vote && !is_vacant;
-        if must_give_up_vote {
-            self.ask_for_protocols();
-        }
         if !is_vacant && self.node.may_be_running(id) {
             return Err(RejoinDelay::OldDiskResponds);
         }
@@ -262,16 +258,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !names(named, member.disk) {
             return Ok(member);
         }
-        if must_give_up_vote && !self.node.may_vacate(id, new) {
-            self.demote(id)?;
-            return Ok(member);
-        }
-        // The responses to `ask_for_protocols` arrive before the next request.
-        if must_give_up_vote && self.node.has_outdated_protocols() {
-            return Ok(member);
-        }
         self.node.check_no_change()?;
-        if must_give_up_vote {
+        if has_vote && !is_vacant {
             self.node.check_vacancy(id)?;
         }
         self.handle(Event::ReplaceDisk(id, new));

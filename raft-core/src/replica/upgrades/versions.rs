@@ -41,8 +41,6 @@ pub(in crate::replica) struct VersionReports {
     activation: LogIndex,
     /// The tick of the last change of the leader.
     leader_changed: u64,
-    /// The tick at which this leader has first asked for the members' protocols for an activation (`protocol_28.rs`).
-    pub(in crate::replica) protocols_asked: Option<u64>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -87,7 +85,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the version that the leader puts on a batch: the active one.
     ///
     /// The first batch of a new cluster sets the active version. It has the configured or else the newest one, unless a
-    /// member is known to lack it, or a rollback to release 0.4.0 must stay possible.
+    /// member is known to lack it.
     pub(in crate::replica) fn version_for_stamp(&self) -> u32 {
         if self.apply_state.version() > 0 {
             return self.apply_state.version();
@@ -99,9 +97,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             if self.node.configuration().is_member(*id) {
                 version = version.min(versions.newest);
             }
-        }
-        if self.may_return_to_0_4() {
-            version = version.min(self.facts.last_version_with_old_rules);
         }
         // This server must be able to apply the batch itself.
         version.max(own.oldest)
@@ -188,7 +183,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.upgrades.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         // Without a recent question, the request to add a server has ended. A later request restarts the wait.
         self.upgrades.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
-        self.upgrades.versions.protocols_asked.take_if(|asked| now.saturating_sub(*asked) >= lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
         // heartbeat does.
@@ -224,7 +218,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::DiskFull);
         }
         self.check_equal_states(version)?;
-        self.check_protocols_are_known()?;
 
         // The node must accept the entry, which is an empty batch. The proposal itself is not empty (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
@@ -233,9 +226,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Appends the entry that activates `version`: a batch without commands.
     pub(in crate::replica) fn activate(&mut self, version: u32) {
-        let stamp = Stamp { version, activates: true, adopts_new_rules: self.all_support_new_rules(), ..self.stamp() };
+        let stamp = Stamp { version, activates: true, adopts_new_rules: true, ..self.stamp() };
         self.upgrades.versions.activation = self.node.log().last().index.next();
-        self.upgrades.versions.protocols_asked = None;
         self.notice(Notice::Activating { version });
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
     }
@@ -245,7 +237,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// [`discovery_ticks`](crate::Config::discovery_ticks), in which the transport can connect.
     pub(in crate::replica) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
-        self.check_id_is_readable(id)?;
         let waited = self.upgrades.versions.asked.get(&id).map(|asked| self.node.now().saturating_sub(asked.start));
         let is_silent = waited.is_some_and(|ticks| ticks >= self.node.config().discovery_ticks.into());
         match self.check_support(id, self.active_version()) {
@@ -269,14 +260,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                         self.ask_for_versions_of(*id, request);
                     }
                 }
-            }
-            // The member has reported its versions, so only its protocol is unknown.
-            Refusal::UnknownVersions { id }
-                if matches!(request, ClusterRequest::Activate { .. })
-                    && self.upgrades.versions.reports.contains_key(&id) =>
-            {
-                self.upgrades.versions.protocols_asked.get_or_insert(self.node.now());
-                self.ask_for_protocols();
             }
             Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
             Refusal::UnknownState { .. } => self.ask_for_whole_digests(),

@@ -84,7 +84,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let since_election = nanos(self.clock.since_election);
         let unix = nanos(self.unix_time());
-        let adopts_new_rules = self.begins_with_new_rules();
+        let adopts_new_rules = self.apply_state.version() == 0;
         Stamp { since_election, unix, version: self.version_for_stamp(), adopts_new_rules, ..Stamp::default() }
     }
 

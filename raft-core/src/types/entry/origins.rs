@@ -95,11 +95,6 @@ impl Origins {
         self.0.get(&origin).copied()
     }
 
-    /// Returns the highest id of a server that is or was a member.
-    pub(crate) fn highest_id(&self) -> Option<NodeId> {
-        self.0.keys().next_back().copied()
-    }
-
     /// Appends all origins by ascending id, little-endian. There is no count, so only something shorter than an
     /// origin may follow.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {

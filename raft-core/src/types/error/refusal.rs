@@ -240,12 +240,8 @@ pub enum Refusal {
         /// The only voter.
         id: NodeId,
     },
-    /// Release 0.4.0 can't read an id above `u32::MAX`. The cluster may still be rolled back to that release, because
-    /// it hasn't [adopted the new rules](crate::StateMachine::has_new_rules), or its leader runs it.
-    #[error(
-        "server id {id} is above 4294967295, so release 0.4.0 can't read it: upgrade all servers and activate the next \
-         version, which rules out a rollback, or use smaller ids"
-    )]
+    /// The leader runs the previous release, which may refuse an id above `u32::MAX`.
+    #[error("server id {id} is above 4294967295, and a server with an older release refuses it: upgrade all servers")]
     LargeId {
         /// The id.
         id: NodeId,

@@ -80,7 +80,7 @@ impl fmt::Display for Body {
             // Requests about the cluster itself, such as membership changes, and the addresses of members.
             Self::Cluster(message) => write!(f, "Cluster {message}"),
             // Two servers check that they belong to the same cluster, and have the same settings.
-            Self::Greeting(_) | Self::Greeting28(_) => {
+            Self::Greeting(_) | Self::OpeningGreeting(_) => {
                 f.write_str(if self.asks_for_greeting() { "Greeting" } else { "Greeting in response" })
             }
             // A follower passes a batch of commands to its leader. The floor is the lowest batch number that the

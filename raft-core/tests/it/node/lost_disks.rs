@@ -200,7 +200,7 @@ fn m5_m10_a_server_with_a_replaced_disk_votes_for_a_candidate_that_has_recorded_
     let request = message(2, 3, 3, request_vote((2, 99)));
     for message in [pre_vote.clone(), request.clone()] {
         let answers = sent_to(&cluster.step(3, for_disk(30, message)), 2);
-        assert!(matches!(answers[..], [Body::Greeting28(_)]), "{answers:?}");
+        assert!(matches!(answers[..], [Body::Greeting(_)]), "{answers:?}");
     }
     assert_eq!(sent_to(&cluster.step(3, for_disk(31, pre_vote)), 2), [pre_vote_response(3, true)]);
     cluster.step(3, for_disk(31, request));

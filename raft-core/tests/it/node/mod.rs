@@ -15,7 +15,7 @@ mod random;
 mod random_lost_disks;
 mod reads;
 mod regressions;
-mod release_0_4;
 mod slow_links;
 mod snapshots;
 mod transfer;
+mod unrecorded_disks;

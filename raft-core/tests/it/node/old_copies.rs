@@ -1,7 +1,6 @@
 //! Servers that start from an old copy of their disk (fault D10).
 
 use raft_core::error::Fault;
-use raft_core::internals::Greeting28;
 use raft_core::message::{AppendEntries, Body};
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{Incarnation, LineageId, SnapshotMeta};
@@ -140,18 +139,6 @@ fn d10_a_requested_election_begins_as_soon_as_all_voters_have_greeted() {
         deliver_greetings(&mut cluster, |_| ());
         assert_eq!(cluster.node(3).role(), role);
     }
-}
-
-#[test]
-fn d10_a_greeting_of_release_0_4_0_counts_as_a_response() {
-    let mut cluster = greeted(|message| {
-        if let (NodeId(1), Body::Greeting(new)) = (message.from, &message.body) {
-            let (receiver, settings) = (new.receiver, new.settings.clone());
-            let old = Greeting28 { is_response: true, is_empty: false, initial_members: vec![], receiver, settings };
-            message.body = Body::Greeting28(Box::new(old));
-        }
-    });
-    assert_eq!(votes_of_3(&mut cluster, 3, OLD_END), [true; 2]);
 }
 
 /// The copy is from before the server was added, so only its list names the other servers.

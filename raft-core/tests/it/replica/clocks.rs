@@ -110,11 +110,14 @@ fn k4_a_leader_that_knows_two_clocks_uses_its_own_and_does_not_wait() {
 }
 
 #[test]
-fn a_server_of_the_previous_release_gets_no_question_that_it_cannot_decode() {
+fn k4_a_voter_whose_clock_has_jumped_exchanges_one_question_with_each_other_voter() {
     let mut servers = calendars(|_, now| DATE + now);
-    servers.roll_back(2);
+    servers.run(ELECTION_TIMEOUT);
     servers.sent.clear();
-    servers.run(40 * ELECTION_TIMEOUT);
-    let questions_to = |id| servers.sent.iter().filter(|it| it.to.0 == id && it.to_string().contains("clock?")).count();
-    assert!(questions_to(2) == 0 && questions_to(3) > 0);
+    servers.wall_clock = third_is_ahead;
+    servers.run(ELECTION_TIMEOUT);
+    let questions = servers.sent.iter().filter(|it| it.to_string().contains("clock?"));
+    let mut questions: Vec<_> = questions.map(|it| (it.from.0, it.to.0)).collect();
+    questions.sort_unstable();
+    assert_eq!(questions, [(1, 3), (2, 3), (3, 1), (3, 2)]);
 }

@@ -1,10 +1,9 @@
-//! A server may have an id above `u32::MAX`, unless release 0.4.0 could get to see it.
+//! A server may have an id above `u32::MAX`.
 
-use raft_core::config::{MembershipChange, PeerAddress};
 use raft_core::error::Refusal;
 use raft_core::replica::{ApplyState, ClusterRequest, Limits, Outcome};
-use raft_core::storage::{HardState, Incarnation, LineageId};
-use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Storage as _, Term};
+use raft_core::storage::Incarnation;
+use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Term};
 use raft_typed::{Application, Typed, codec, encode};
 use serde::{Deserialize, Serialize};
 
@@ -14,38 +13,30 @@ use crate::support::sum::Sum;
 /// Its lower half is the id of server 1.
 const LARGE: u64 = (1 << 32) + 1;
 
-const REFUSED: Outcome = Outcome::Refused(Refusal::LargeId { id: NodeId(LARGE) });
-
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Counter<const VERSION: u32>(u64);
+struct Counter(u64);
 
-impl<const VERSION: u32> Application for Counter<VERSION> {
+impl Application for Counter {
     type Command = u64;
     type Reply = ();
-    const VERSION: u32 = VERSION;
 
     fn apply(&mut self, amount: u64) {
         self.0 += amount;
     }
-    fn version_of(_: &u64) -> u32 {
-        1
-    }
-    fn migrate(&mut self, _version: u32) {}
 }
 
-type Counters<const VERSION: u32> = Servers<Typed<Counter<VERSION>>>;
+type Counters = Servers<Typed<Counter>>;
 
-fn stopped<const VERSION: u32>() -> Counters<VERSION> {
+fn stopped() -> Counters {
     Servers::stopped(|_| Typed::new(Counter::default()))
 }
 
-fn write<const VERSION: u32>(servers: &mut Counters<VERSION>, on: u64) {
+fn write(servers: &mut Counters, on: u64) {
     let outcome = servers.write(on, &encode(&1_u64).unwrap());
     assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
 }
 
-/// Restarts the servers from snapshots, so that their logs no longer show how the cluster began.
-fn compact_and_restart<const VERSION: u32>(servers: &mut Counters<VERSION>) {
+fn compact_and_restart(servers: &mut Counters) {
     servers.converge();
     for id in 1..=3 {
         servers[id].create_snapshot();
@@ -56,29 +47,6 @@ fn compact_and_restart<const VERSION: u32>(servers: &mut Counters<VERSION>) {
     servers.converge();
 }
 
-/// Three upgraded servers, whose cluster release 0.4.0 has founded. Version 1 is active.
-fn upgraded() -> Counters<2> {
-    let ids = [1, 2, 3].map(NodeId);
-    let record = |members: Configuration, id: NodeId| members.with_incarnation(id, Incarnation(id.0));
-    let members = ids.into_iter().fold(Configuration::new(ids), record);
-    let payloads = [Payload::Noop, Payload::Configuration(members.to_bytes().into())];
-    let entries: Vec<Entry> =
-        (1..).zip(payloads).map(|(index, payload)| Entry { index: LogIndex(index), term: Term(1), payload }).collect();
-    let hard_state = HardState { current_term: Term(1), lineage: LineageId(1), ..HardState::default() };
-
-    let configure = Box::new(|config: &mut Config, _: &mut Limits| {
-        config.initial_version = Some(1);
-        config.tail_entries = 0;
-    });
-    let mut servers = Servers { configure, counter: 10, ..stopped() };
-    for id in 1..=3 {
-        servers.start(id, Some(empty_storage(id).with_log(hard_state, entries.clone()).unwrap()), |_| ());
-    }
-    servers.converge();
-    write(&mut servers, 1);
-    servers
-}
-
 #[test]
 fn founders_with_large_ids_write_compact_and_grow() {
     let ids = [1, LARGE, u64::MAX];
@@ -86,7 +54,6 @@ fn founders_with_large_ids_write_compact_and_grow() {
         config.addresses = ids.into_iter().chain([config.id.0]).map(|id| (NodeId(id), address(id))).collect();
         config.tail_entries = 0;
     };
-    // This state machine doesn't record the new rules.
     let mut servers = Servers { configure: Box::new(list), ..Servers::stopped(|_| Sum::default()) };
     for (disk, id) in (100..).zip(ids) {
         servers.start(id, Some(MemStorage::new(Configuration::new(ids.map(NodeId)), Incarnation(disk))), |_| ());
@@ -108,7 +75,7 @@ fn founders_with_large_ids_write_compact_and_grow() {
 fn a_new_cluster_with_small_ids_accepts_a_large_one_at_any_time() {
     for has_history in [false, true] {
         let configure = Box::new(|config: &mut Config, _: &mut Limits| config.tail_entries = 0);
-        let mut servers = Servers { configure, ..stopped::<1>() }.started();
+        let mut servers = Servers { configure, ..stopped() }.started();
         if has_history {
             write(&mut servers, 1);
             compact_and_restart(&mut servers);
@@ -120,56 +87,10 @@ fn a_new_cluster_with_small_ids_accepts_a_large_one_at_any_time() {
 }
 
 #[test]
-fn an_upgraded_cluster_refuses_a_large_id_until_it_activates_a_version() {
-    let mut servers = upgraded();
-    compact_and_restart(&mut servers);
-    servers.join(LARGE);
-
-    let voters = [1, 2, 3].map(NodeId).into();
-    let learners = vec![NodeId(LARGE)];
-    let set = ClusterRequest::SetMembers(MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() });
-    for change in [add(LARGE), ClusterRequest::AddLearner { id: NodeId(LARGE), address: address(LARGE) }, set] {
-        for on in 1..=3 {
-            assert_eq!(servers.call(on, change.clone()), REFUSED);
-        }
-    }
-    assert_eq!(servers.members(1), "1,2,3");
-
-    assert_eq!(servers.call(1, ClusterRequest::Activate { version: 2 }), Outcome::Done);
-    assert_eq!(servers.call(2, add(LARGE)), Outcome::Done);
-    write(&mut servers, LARGE);
-}
-
-#[test]
 fn a_server_with_a_large_id_can_ask_to_be_added() {
-    let mut servers = stopped::<1>().started();
+    let mut servers = stopped().started();
     servers.join(LARGE);
     assert_eq!(servers.call(LARGE, add(LARGE)), Outcome::Done);
-
-    let mut servers = upgraded();
-    servers.join(LARGE);
-    assert_eq!(servers.call(LARGE, add(LARGE)), REFUSED);
-}
-
-#[test]
-fn an_upgraded_cluster_accepts_the_largest_32_bit_id() {
-    let mut servers = upgraded();
-    servers.join(u32::MAX.into());
-    assert_eq!(servers.call(1, add(u32::MAX.into())), Outcome::Done);
-}
-
-#[test]
-fn a_follower_sends_no_large_id_to_a_leader_that_was_rolled_back() {
-    let mut servers = upgraded();
-    servers.roll_back(3);
-    servers.converge();
-    assert_eq!(servers.call(1, transfer(Some(3))), Outcome::Done);
-    servers.run(30);
-
-    for change in [add(LARGE), ClusterRequest::Remove { id: NodeId(LARGE) }, transfer(Some(LARGE))] {
-        assert_eq!(servers.call(1, change), REFUSED);
-    }
-    assert!(servers.sent.iter().all(|message| !format!("{message:?}").contains(&LARGE.to_string())));
 }
 
 #[test]
@@ -243,23 +164,4 @@ fn stored_lists_keep_the_id_zero_and_large_ids_apart() {
         assert_eq!(codec::decode(&codec::encode(&both)).as_ref(), Ok(&both));
         assert_eq!(serde_json::from_str(&serde_json::to_string(&both).unwrap()).ok(), Some(both));
     }
-}
-
-#[test]
-fn a_listed_large_id_stays_out_of_the_address_book_while_a_rollback_is_possible() {
-    let mut servers = upgraded();
-    let is_stored = |servers: &mut Counters<2>| {
-        let storage = servers.stop(2);
-        servers
-            .start(2, Some(storage), |config| config.addresses = [1, LARGE].map(|id| (NodeId(id), address(id))).into());
-        servers.converge();
-        servers.run(20);
-        let book = servers[2].node().storage().address_book();
-        assert!(PeerAddress::last_used(&book, NodeId(1)).is_some(), "{book:?}");
-        PeerAddress::last_used(&book, NodeId(LARGE)).is_some()
-    };
-    assert!(!is_stored(&mut servers));
-    assert_eq!(servers.call(1, ClusterRequest::Activate { version: 2 }), Outcome::Done);
-    compact_and_restart(&mut servers);
-    assert!(is_stored(&mut servers));
 }

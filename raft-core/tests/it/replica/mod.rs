@@ -23,6 +23,7 @@ mod preferred_leader;
 mod readiness;
 mod recovery;
 mod rejoin;
+mod release_0_5;
 mod requests;
 mod slow_servers;
 mod snapshot_creation;

@@ -145,8 +145,8 @@ fn p7_a_server_is_ready_only_as_a_member_with_a_leader() {
 #[test]
 fn p7_a_voter_that_rejoins_is_ready_only_with_its_vote() {
     let mut servers = ready_servers();
-    // With a member of release 0.4.0, the new disk begins as a learner.
-    servers.roll_back(2);
+    // A leader of release 0.5.0 may demote the voter, so that its new disk begins as a learner.
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(3), address: address(3) }), Outcome::Done);
     servers.run(5);
     servers.reset(3, true);
     servers.run_until(|servers| servers[3].status().last_index.0 > 0);

@@ -28,15 +28,7 @@ fn voters() -> Servers {
     servers
 }
 
-/// Like [`voters`], but server 2 runs release 0.4.0. A voter therefore gets its new disk as a learner.
-fn mixed_releases() -> Servers {
-    let mut servers = voters();
-    servers.roll_back(2);
-    servers.run(HEARTBEAT_INTERVAL);
-    servers
-}
-
-/// Like [`voters`], but server 3 is a learner.
+/// Like [`voters`], but server 3 is a learner. A leader of release 0.5.0 may make it one after it has lost its disk.
 fn with_learner() -> Servers {
     let mut servers = voters();
     assert_eq!(servers.call(1, DEMOTE), Outcome::Done);
@@ -207,7 +199,7 @@ fn m10_the_leader_refuses_a_new_disk_during_a_leadership_transfer() {
 
 #[test]
 fn m10_a_server_that_catches_up_slowly_reports_no_delay_and_asks_for_no_vote() {
-    let mut servers = mixed_releases();
+    let mut servers = with_learner();
     servers.is_lost = |message| is_append_to(message, 3);
     servers.reset(3, true);
     servers.run(LONG_WAIT);
@@ -254,7 +246,7 @@ fn m10_a_removal_cancels_no_rejoin_that_the_leader_has_never_accepted() {
 
 /// Resets server 3, and runs until it only lacks its vote. Its membership requests are lost.
 fn awaiting_promotion() -> Servers {
-    let mut servers = mixed_releases();
+    let mut servers = with_learner();
     servers.is_lost = |message| message.from == NodeId(3) && mentions(message, "request");
     servers.reset(3, true);
     servers.run(LONG_WAIT);
@@ -314,10 +306,15 @@ fn record_introductions(servers: &mut Servers) -> Vec<Message> {
 #[test]
 fn m10_a_late_introduction_of_the_old_disk_does_not_leave_a_voter_a_learner() {
     let delays = (0..3 * ELECTION_TIMEOUT).step_by(raft_suite::internals::stride());
-    for (delay, start) in delays.flat_map(|delay| [voters, mixed_releases].map(|it| (delay, it))) {
-        let mut servers = start();
+    for (delay, is_demoted) in delays.flat_map(|delay| [(delay, false), (delay, true)]) {
+        let mut servers = voters();
         let late = record_introductions(&mut servers);
-        servers.join(3);
+        if is_demoted {
+            assert_eq!(servers.call(1, DEMOTE), Outcome::Done);
+            servers.reset(3, true);
+        } else {
+            servers.join(3);
+        }
         servers.run(delay);
         late.into_iter().for_each(|message| servers.deliver(message));
         assert_rejoins_as(&mut servers, MemberRole::Voter);
@@ -326,7 +323,7 @@ fn m10_a_late_introduction_of_the_old_disk_does_not_leave_a_voter_a_learner() {
 
 #[test]
 fn m10_a_late_response_does_not_promote_a_server_that_was_added_again_as_a_learner() {
-    let mut servers = mixed_releases();
+    let mut servers = voters();
     lose_disk(&mut servers);
     let late = servers.sent.iter().find(|message| mentions(message, "replace disk: Ok")).unwrap().clone();
     servers.cut = Some(3);

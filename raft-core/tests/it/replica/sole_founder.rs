@@ -126,17 +126,3 @@ fn m12_a_voter_that_lists_only_itself_again_gets_a_warning() {
     servers.run(ELECTION_TIMEOUT);
     assert_eq!(servers.count(1, &Notice::WouldFoundAlone), 1);
 }
-
-/// `Servers` checks each message for an older server.
-#[test]
-fn a_server_of_release_0_4_0_gets_no_refusal_that_it_cannot_decode() {
-    let mut servers = alone();
-    servers.older.push(2);
-    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(2), address: address(2) }), Outcome::Done);
-    servers.converge();
-    let request = servers.request(2, ClusterRequest::Promote { id: NodeId(2) });
-    servers.run(100);
-    assert_ne!(servers.outcomes.get(&request), Some(&Outcome::Done));
-    assert!(servers.sent.iter().any(|message| format!("{message:?}").contains("ChangeInProgress")));
-    assert_eq!(servers.members(1), "1, learners 2");
-}

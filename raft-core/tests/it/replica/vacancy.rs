@@ -1,5 +1,4 @@
-//! A voter that has lost its disk keeps its seat, unless a server of release 0.4.0 takes part (fault M10). Server 1
-//! leads, and server 3 gets a new disk.
+//! A voter that has lost its disk keeps its seat (fault M10). Server 1 leads, and server 3 gets a new disk.
 
 use raft_core::error::{Refusal, RejoinDelay};
 use raft_core::message::Body;
@@ -158,55 +157,4 @@ fn m10_a_new_leader_fills_the_vacancy_of_its_predecessor() {
     servers.cut = None;
     run_until_rejoined(&mut servers);
     assert_eq!(seats(&servers, 2), [old, (true, old.1.vacated()), (true, disk_of_3(&servers))]);
-}
-
-/// Runs until server 3 has rejoined, and checks that it was a learner in between.
-#[track_caller]
-fn assert_rejoins_by_demotion(servers: &mut Servers, old: Incarnation) {
-    run_until_rejoined(servers);
-    let new = disk_of_3(servers);
-    let mut seats = seats(servers, 1);
-    seats.dedup();
-    assert_eq!(seats, [(true, old), (false, old), (false, new), (true, new)]);
-}
-
-#[test]
-fn m10_a_voter_is_demoted_and_promoted_if_a_member_or_the_new_disk_speaks_protocol_28() {
-    for older in [2, 3] {
-        let mut servers = voters();
-        let old = disk_of_3(&servers);
-        servers.roll_back(older);
-        servers.converge();
-        servers.join(3);
-        assert_rejoins_by_demotion(&mut servers, old);
-    }
-}
-
-/// The first request of a server that was reset already names its old disk, and release 0.4.0 doesn't greet after a
-/// start.
-#[test]
-fn m10_a_leader_does_not_rely_on_a_greeting_from_before_a_rollback() {
-    for delay in 0..3 {
-        let mut servers = voters();
-        let old = disk_of_3(&servers);
-        servers.cut = Some(3);
-        servers.roll_back(2);
-        servers.run(2 * ELECTION_TIMEOUT + delay);
-        servers.reset(3, true);
-        servers.cut = None;
-        assert_rejoins_by_demotion(&mut servers, old);
-    }
-}
-
-#[test]
-fn m10_seats_are_vacated_again_once_the_last_member_is_upgraded() {
-    let mut servers = voters();
-    let old = disk_of_3(&servers);
-    servers.roll_back(2);
-    servers.converge();
-    servers.older.clear();
-    servers.restart(2);
-    servers.join(3);
-    run_until_rejoined(&mut servers);
-    assert_eq!(seats(&servers, 1), [(true, old), (true, old.vacated()), (true, disk_of_3(&servers))]);
 }

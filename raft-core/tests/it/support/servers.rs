@@ -54,8 +54,6 @@ pub struct Servers<M = Sum> {
     pub recovery_notices: Vec<String>,
     /// These servers receive no responses to their requests.
     pub deaf: Vec<u64>,
-    /// These servers greet like release 0.4.0. A message for them that this release can't decode fails the test.
-    pub older: Vec<u64>,
     /// If set, each third `Body::Cluster` message is lost, and the others arrive twice.
     pub is_unreliable: bool,
     /// All `Body::Cluster` messages that were sent.
@@ -132,7 +130,6 @@ impl<M: StateMachine> Servers<M> {
             damaged: BTreeMap::new(),
             recovery_notices: Vec::new(),
             deaf: Vec::new(),
-            older: Vec::new(),
             is_unreliable: false,
             sent: Vec::new(),
             outcomes: BTreeMap::new(),
@@ -187,12 +184,6 @@ impl<M: StateMachine> Servers<M> {
     pub fn restart(&mut self, id: u64) {
         let storage = self.stop(id);
         self.start(id, Some(storage), |_| ());
-    }
-
-    /// Restarts a server as one of the [`older`](Self::older) release.
-    pub fn roll_back(&mut self, id: u64) {
-        self.older.push(id);
-        self.restart(id);
     }
 
     pub fn submit(&mut self, on: u64, command: &[u8]) -> RequestId {
@@ -358,7 +349,6 @@ impl<M: StateMachine> Servers<M> {
 
     /// Applies the faults of the network to a message.
     fn transmit(&mut self, message: Message) {
-        let Some(message) = self.as_in_older_release(message) else { return };
         let mut copies = 1;
         if let Body::Cluster(_) = message.body {
             self.sent.push(message.clone());
@@ -370,27 +360,6 @@ impl<M: StateMachine> Servers<M> {
         } else {
             (0..copies).for_each(|_| self.deliver(message.clone()));
         }
-    }
-
-    /// Makes the [`older`](Self::older) servers look like release 0.4.0 to their peers. That release neither sets nor
-    /// reads the mark of an opening greeting, and doesn't greet after a start if it has data.
-    fn as_in_older_release(&self, mut message: Message) -> Option<Message> {
-        let is_from_older = self.older.contains(&message.from.0);
-        let is_to_older = self.older.contains(&message.to.0);
-        match &message.body {
-            Body::Greeting28(greeting) if is_from_older && !greeting.is_response && !greeting.is_empty => return None,
-            Body::Greeting28(_) if is_from_older || is_to_older => message.settings = 0,
-            Body::Greeting(_) => assert!(!is_to_older, "release 0.4.0 can't decode {message:?}"),
-            Body::Cluster(_) if message.compares_clocks() && (is_from_older || is_to_older) => {
-                message.settings = 0;
-                assert!(!message.compares_clocks(), "release 0.4.0 can't decode {message:?}");
-            }
-            Body::Cluster(body) if is_to_older => {
-                assert!(!format!("{body:?}").contains("FoundsAlone"), "release 0.4.0 can't decode {message:?}");
-            }
-            _ => {}
-        }
-        Some(message)
     }
 
     pub fn deliver(&mut self, message: Message) {

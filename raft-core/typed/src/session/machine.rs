@@ -136,10 +136,6 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.has_fast_queries()
     }
 
-    fn last_version_with_old_rules(&self) -> u32 {
-        self.machine.last_version_with_old_rules()
-    }
-
     fn versions(&self) -> Versions {
         self.machine.versions()
     }
@@ -151,10 +147,6 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     fn adopt_new_rules(&mut self) {
         self.sessions.raise_limit();
         self.machine.adopt_new_rules();
-    }
-
-    fn has_new_rules(&self) -> bool {
-        self.machine.has_new_rules()
     }
 
     fn dry_run(&mut self, migrate: &mut dyn FnMut(&mut dyn StateMachine)) {

@@ -102,10 +102,6 @@ pub(super) fn vacancies() -> Vec<SeededBug> {
                 "if self.check_no_change().is_err() {",
                 "if self.check_no_change().is_err_and(|it| it != crate::error::Refusal::NoCommitInTerm) {",
             ),
-        SeededBug::new("VacancyForProtocol28", "M10")
-            .effect("The leader vacates a seat although a server of release 0.4.0 can't fill it.")
-            .in_file(REJOIN)
-            .replace("&& !self.node.may_vacate(id, new)", "&& false"),
     ]
 }
 

@@ -1,18 +1,13 @@
-//! The storages that release 0.4.0 has left, and the greetings that it exchanges.
+//! The storages that release 0.4.0 has left.
 
-use raft_core::config::SharedSettings;
-use raft_core::error::{InitRefusal, StorageError};
-use raft_core::internals::Greeting28;
-use raft_core::message::Body;
+use raft_core::error::InitRefusal;
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, Incarnation, LineageId, WriteOp};
-use raft_core::{Action, Configuration, Entry, Event, LogIndex, MemStorage, Message, NodeId, Payload, Term};
+use raft_core::{Action, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Term};
 use raft_suite::internals::{Cluster, all_entries};
-use raft_typed::codec;
 
 use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
-use crate::support::founders::{DISCOVERY_TICKS, config, disk, new_cluster, notices, votes_of_3, with_data};
-use crate::support::messages::message;
+use crate::support::founders::{DISCOVERY_TICKS, config, disk, notices, votes_of_3};
 
 /// The id that release 0.4.0 gives a lineage whose first configuration records the disks 1 and 2.
 const LINEAGE: LineageId = LineageId(0xbcd9_dbb4_9673_066b);
@@ -110,94 +105,4 @@ fn an_unfinished_first_start_of_release_0_4_0_waits_and_reports_why() {
         let blocked = notices(&cluster, 1, |notice| matches!(notice, Notice::FoundingBlocked(_)));
         assert_eq!(blocked[0], Notice::FoundingBlocked(InitRefusal::UnfinishedStart(NodeId(1))), "{length} entries");
     }
-}
-
-/// Runs the servers 1 and 2, while server 3 responds to greetings like release 0.4.0. Returns all messages for it.
-fn run_beside_release_0_4_0(cluster: &mut Cluster, is_empty: bool) -> Vec<Body> {
-    let mut received = Vec::new();
-    for _ in 0..2 * DISCOVERY_TICKS {
-        (1..=2).for_each(|id| cluster.tick(id, 1));
-        while let Some(next) = cluster.network.first().cloned() {
-            if next.to != NodeId(3) {
-                cluster.deliver(0);
-                continue;
-            }
-            cluster.network.remove(0);
-            if let Body::Greeting28(greeting) = &next.body {
-                let greeting = Greeting28 { is_response: true, is_empty, receiver: None, ..(**greeting).clone() };
-                let response = message(3, next.from.0, 0, Body::Greeting28(Box::new(greeting)));
-                cluster.step(next.from.0, Message { from_incarnation: Incarnation(3), ..response });
-            }
-            received.push(next.body);
-        }
-    }
-    received
-}
-
-#[test]
-fn a_first_start_with_mixed_releases_waits_and_reports_why() {
-    let mut cluster = new_cluster(|_| ());
-    let received = run_beside_release_0_4_0(&mut cluster, true);
-    assert!(!received.is_empty() && received.iter().all(|body| matches!(body, Body::Greeting28(_))), "{received:?}");
-    assert_eq!((cluster.log(1), cluster.node(1).stalled_founding().is_some()), (vec![], false));
-    let blocked = notices(&cluster, 1, |notice| matches!(notice, Notice::FoundingBlocked(_)));
-    assert_eq!(blocked, [Notice::FoundingBlocked(InitRefusal::OlderRelease(NodeId(3)))]);
-}
-
-#[test]
-fn a_member_of_release_0_4_0_is_greeted_once_and_only_in_its_own_protocol() {
-    let mut cluster = with_data();
-    (1..=2).for_each(|id| cluster.crash(id, 0));
-    let mut received = run_beside_release_0_4_0(&mut cluster, false);
-    assert_eq!(cluster.leaders().len(), 1);
-    received.retain(Body::is_greeting);
-    assert!(matches!(received[..], [Body::Greeting28(_), Body::Greeting28(_)]), "{received:?}");
-}
-
-#[test]
-fn a_greeting_of_release_0_4_0_gets_a_response_in_its_own_protocol_even_from_a_halted_server() {
-    for is_halted in [false, true] {
-        let mut cluster = with_data();
-        if is_halted {
-            cluster.step(1, Event::WriteFailed(StorageError::Io { what: "gone".into() }));
-        }
-        cluster.network.clear();
-        cluster.step(1, message(3, 1, 0, Body::Greeting28(Box::new(sample_greeting()))));
-        let [Message { body: Body::Greeting28(response), .. }] = &cluster.network[..] else {
-            panic!("{:?}", cluster.network)
-        };
-        assert_eq!((response.is_response, response.is_empty, response.receiver), (true, false, Some(Incarnation(3))));
-    }
-}
-
-fn sample_greeting() -> Greeting28 {
-    let mut settings = SharedSettings::default();
-    settings.set("a", "b");
-    let initial_members = vec![NodeId(1), NodeId(2)];
-    Greeting28 { is_response: false, is_empty: true, initial_members, receiver: Some(Incarnation(9)), settings }
-}
-
-#[test]
-fn a_greeting_of_protocol_28_has_the_bytes_of_release_0_4_0() {
-    let greeting = Message {
-        lineage: LineageId(5),
-        settings: 6,
-        from_incarnation: Incarnation(7),
-        to_incarnation: Incarnation(8),
-        ..message(1, 2, 0, Body::Greeting28(Box::new(sample_greeting())))
-    };
-    let expected = [
-        "01000000 02000000 0000000000000000", // From, to, term.
-        "0500000000000000 0600000000000000 0700000000000000 0800000000000000", // Lineage, settings, disks.
-        "0e000000 00 01",                     // Variant, is_response, is_empty.
-        "0200000000000000 01000000 02000000", // Initial members.
-        "01 0900000000000000",                // Receiver.
-        "0100000000000000 0100000000000000 61 0100000000000000 62", // Settings.
-    ];
-    let bytes = codec::encode(&greeting);
-    assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), expected.concat().replace(' ', ""));
-    assert_eq!(codec::decode(&bytes), Ok(greeting));
-
-    // The last variant of release 0.4.0 keeps its number too.
-    assert_eq!(codec::encode(&Body::Receiving), [19, 0, 0, 0]);
 }
