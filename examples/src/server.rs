@@ -80,7 +80,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     }
     crate::runtime()?.block_on(async {
         tokio::spawn(reload_on_hangup(options.tcp.clone()));
-        let assume_stopped: Vec<NodeId> = args.assume_stopped.iter().flatten().copied().map(NodeId).collect();
+        let assume_stopped = options.raft.assume_stopped.clone();
         if args.force_new_cluster {
             force_new_cluster(args, options, &assume_stopped).await
         } else if let Some(path) = &args.restore {

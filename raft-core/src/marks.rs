@@ -143,6 +143,7 @@ marks! {
     ClusterFounded "A server writes the configuration that all of its disks have promised (M12)."
     LineageAdopted "An empty server takes over the lineage of a peer (M12)."
     OtherLineageRefused "A server refuses a peer of another lineage (M13)."
+    CopyAccepted "A server has brought a copy of its files up to date (D10)."
 
     StateDecided "The leader appends the result of a comparison of the states to the log (I12)."
     BacklogContinues "A server has more batches to send than one poll takes."

@@ -368,6 +368,7 @@ impl<S: Storage> Node<S> {
         self.tick_forwarded_reads();
         self.tick_founding();
         self.tick_greetings();
+        self.tick_copy();
         self.resume_campaign()?;
         self.tick_receiving();
 

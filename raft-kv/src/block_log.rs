@@ -9,6 +9,7 @@
 //! segment-0000000000000008     header | checkpoint | frame | frame | zeros, for later frames
 //! snapshot-0000000000041250    state of the state machine after block 41250
 //! seal                         the end of the durable frames, a moment ago
+//! seal-time-1799499703…        the creation time of the seal, which reveals a copy of the directory
 //! spare                        preallocated file for the next segment
 //! addresses                    where this server looks for the others
 //! ```
@@ -37,7 +38,8 @@
 //!
 //! * damage that covers the end of the log, and only frames that were written after the last [`seal`](Storage::seal).
 //!   It looks like a torn write. A server seals its log a few ticks after each write, and when it stops (fault D10).
-//! * a directory that was replaced by an older backup.
+//! * an older state of the same files, such as a snapshot of the volume. A copy that consists of new files
+//!   [is detected](Storage::is_copy).
 //! * a chain forged by somebody with access to the files.
 //!
 //! # Snapshots and log compaction
@@ -76,6 +78,7 @@ pub mod repair;
 mod restore;
 mod scrub;
 mod seal;
+mod seal_time;
 mod segments;
 mod snapshot;
 mod write;
@@ -144,6 +147,8 @@ pub struct BlockLog<D> {
     durable: LogEnd,
     /// The newest seal that was submitted.
     sealed: StoredSeal,
+    /// The name of the record that this directory lacks, while it counts as a copy (`seal_time.rs`).
+    missing_seal_time: Option<String>,
     address_book: Bytes,
     removed_tail_bytes: u64,
     /// The number of snapshots begun since the log was opened. It makes the names of their files unique.
@@ -190,6 +195,7 @@ impl<D: Disk> BlockLog<D> {
         let bytes = recovery::first_segment_bytes(&genesis, incarnation).ok_or_else(|| write::too_long(&disk))?;
         let file = &format!("{PARTIAL}first-segment");
 
+        seal_time::forget(&mut disk)?;
         // A crash has interrupted an earlier attempt.
         if disk.holds(file) {
             disk.settle(&[FileOperation::Remove { file }])?;
@@ -262,6 +268,7 @@ impl<D: Disk> BlockLog<D> {
 
         let mut log = Self {
             options: options.fitted_to(&disk),
+            missing_seal_time: seal_time::check(&mut disk)?,
             address_book: read_address_book(&disk)?,
             disk,
             genesis,
@@ -539,6 +546,15 @@ impl<D: Disk> Storage for BlockLog<D> {
     fn store_address_book(&mut self, bytes: Bytes) {
         // The next write reports an error.
         let _ = self.write_address_book(bytes);
+    }
+
+    fn is_copy(&self) -> bool {
+        self.missing_seal_time.is_some()
+    }
+
+    fn accept_copy(&mut self) {
+        // The next write reports an error.
+        let _ = self.record_seal_time();
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {

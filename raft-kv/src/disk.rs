@@ -10,6 +10,7 @@
 
 use std::io;
 use std::path::Path;
+use std::time::SystemTime;
 
 use raft_core::error::StorageError;
 
@@ -92,6 +93,15 @@ pub trait Disk {
     /// # Errors
     /// The length cannot be read.
     fn len(&self, file: &str) -> Result<u64, DiskError>;
+
+    /// Returns the time at which the file system created a file, or `None` if it doesn't record that.
+    ///
+    /// # Errors
+    /// The file's metadata cannot be read.
+    fn created(&self, file: &str) -> Result<Option<SystemTime>, DiskError> {
+        let _ = file;
+        Ok(None)
+    }
 
     /// Fills `buffer` from `offset` on.
     ///

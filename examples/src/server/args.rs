@@ -166,7 +166,8 @@ pub struct ServerArgs {
     pub(crate) restore: Option<PathBuf>,
     /// Confirm that these unreachable servers are stopped
     ///
-    /// Use this with --force-new-cluster or --restore, and only after you've made sure that the servers aren't running.
+    /// Use this with --force-new-cluster or --restore, or for a server whose files are a copy, which otherwise waits for
+    /// all voters. Make sure first that the servers aren't running.
     #[arg(long, value_name = "ID", value_parser = list(str::parse::<u64>))]
     #[arg(help_heading = "Recovery", hide_short_help = true)]
     pub(crate) assume_stopped: Vec<List<u64>>,

@@ -25,6 +25,7 @@ pub(super) fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.address = Some(own_address.clone());
     // Numbered servers usually share a directory, in which a majority can check that the others have no data.
     raft.waits_for_all_members = !shared.peers().is_empty();
+    raft.assume_stopped = args.assume_stopped.iter().flatten().copied().map(NodeId).collect();
     raft.cluster.clone_from(&shared.cluster);
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));

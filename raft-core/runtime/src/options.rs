@@ -45,6 +45,9 @@ pub struct RaftOptions {
     /// parent and differ only in the id at the end, such as `data/server-1`. They first check that the absent servers'
     /// directories have no data (fault A7). Any other servers still wait for all.
     pub waits_for_all_members: bool,
+    /// Voters that are gone for good. A server whose files are a copy doesn't vote until it has reached all other voters
+    /// or a leader. Naming a voter here ends the wait for it, and gives up any write that only it has. Default: none.
+    pub assume_stopped: Vec<NodeId>,
     /// The name of the cluster. Servers with different names refuse each other, so that a wrong address cannot mix two
     /// clusters. Default: `"raft"`.
     pub cluster: String,
@@ -101,6 +104,7 @@ impl RaftOptions {
             address: None,
             join: false,
             waits_for_all_members: true,
+            assume_stopped: Vec::new(),
             cluster: "raft".into(),
             election_timeout: Duration::from_millis(300),
             lease_drift: None,
@@ -220,6 +224,7 @@ impl RaftOptions {
         config.joins_after_loss = self.joins_after_loss || self.listed_address(self.id).is_none();
         config.discovery_ticks = self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS);
         config.waits_for_all_members = self.waits_for_all_members;
+        config.assume_stopped.clone_from(&self.assume_stopped);
         config.lease = self.lease_drift.map(lease);
         config.initial_version = self.initial_version;
         config.addresses = self.members.iter().cloned().chain(own).collect();

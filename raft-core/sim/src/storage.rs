@@ -58,6 +58,12 @@ pub trait SimulatedDisk {
 
     /// All files are lost.
     fn wipe(&self);
+
+    /// Replaces all files by new ones with the same contents, as `cp` does. Returns whether the storage will then
+    /// report that it [is a copy](Storage::is_copy). Default: does nothing.
+    fn copy_files(&self) -> bool {
+        false
+    }
 }
 
 /// A storage in memory that loses unsynced writes in a crash. It is its own disk: a clone is another handle.

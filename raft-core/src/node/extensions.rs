@@ -1,5 +1,6 @@
 //! Our additions to Raft, mostly for faults that the paper rules out.
 //!
+//! * `copied_storage.rs`: a server whose storage is a copy doesn't vote until it knows what it may have forgotten.
 //! * `forwarding.rs`: a follower forwards proposals to its leader.
 //! * `founding.rs`: empty servers agree on the first configuration of a cluster.
 //! * `greeting.rs`: servers compare their settings and lineages before they work together.
@@ -11,6 +12,7 @@
 //! * `slow_link.rs`: a large message on a narrow link causes no election.
 //! * `state_digest.rs`: servers compare their states, to detect one that has diverged.
 
+mod copied_storage;
 mod forwarding;
 pub(crate) mod founding;
 pub(crate) mod greeting;

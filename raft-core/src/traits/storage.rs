@@ -26,8 +26,8 @@ pub use mem::MemStorage;
 
 /// Durable state of one server: its term and vote, its log, and its snapshot.
 ///
-/// A [`Node`](crate::Node) only reads it: when it starts, and for followers that have fallen behind. A
-/// [`Replica`](crate::Replica), or your own loop, writes.
+/// A [`Node`](crate::Node) reads it when it starts, and for followers that have fallen behind. A
+/// [`Replica`](crate::Replica), or your own loop, performs the [writes](Self::write).
 ///
 /// ```text
 ///   compacted ─┬─────────────────── the log ─────────────────┐
@@ -221,6 +221,17 @@ pub trait Storage {
     fn store_address_book(&mut self, bytes: Bytes) {
         let _ = bytes;
     }
+
+    /// Whether this storage is a copy of the one that the server last used, so that it may lack acknowledged entries
+    /// (fault D10). The server then takes part in no election until it has reached all voters, or a leader has brought
+    /// it up to date. Called once per tick. Default: `false`.
+    fn is_copy(&self) -> bool {
+        false
+    }
+
+    /// Begins to record that this copy is up to date, after which [`is_copy`](Self::is_copy) returns `false`. The node
+    /// calls this itself. The storage may skip it, for example while its disk is full, and a crash may undo it.
+    fn accept_copy(&mut self) {}
 
     /// Begins a write. It may become durable before this method returns or later.
     ///

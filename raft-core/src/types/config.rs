@@ -6,6 +6,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::types::error::ConfigError;
@@ -104,6 +105,9 @@ pub struct Config {
     /// that haven't responded after [`discovery_ticks`](Self::discovery_ticks), if it can lock their disks, as
     /// `raft-net-tcp` does. A node alone always waits, because a silent member may have data (fault A7). Default: `false`.
     pub waits_for_all_members: bool,
+    /// Voters that are gone for good, so that a server whose storage [is a copy](crate::Storage::is_copy) doesn't wait
+    /// for them. That gives up any write which only they have. Default: none.
+    pub assume_stopped: Vec<NodeId>,
     /// Settings of the application that must be equal on all servers. The library adds its own. Servers that differ in
     /// one of them refuse each other.
     pub shared_settings: SharedSettings,
@@ -184,6 +188,7 @@ impl Config {
             was_deleted: false,
             addresses: BTreeMap::new(),
             waits_for_all_members: false,
+            assume_stopped: Vec::new(),
             discovery_ticks: 100,
             shared_settings: SharedSettings::default(),
             initial_state_hash: 0,

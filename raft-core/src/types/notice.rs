@@ -10,6 +10,7 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 
 use crate::types::action::RoleName;
@@ -231,6 +232,12 @@ pub enum Notice {
         /// The voter.
         id: NodeId,
     },
+    /// This server has no leader, and takes part in no election because its storage [is a copy](crate::Storage::is_copy)
+    /// (fault D10).
+    CopyAwaitsVoters {
+        /// The voters that it hasn't reached since its start.
+        voters: Vec<NodeId>,
+    },
 }
 
 /// Why a leader has become a follower.
@@ -287,6 +294,7 @@ impl Notice {
             | Self::MemberAwaited { .. }
             | Self::FoundingBlocked(_)
             | Self::CommittedEntryAwaited { .. }
+            | Self::CopyAwaitsVoters { .. }
             | Self::WouldFoundAlone
             | Self::DiskUnrecorded { .. }
             | Self::PeerDiverged { .. }
@@ -363,6 +371,13 @@ impl fmt::Display for Notice {
                 f,
                 "waiting for a leader that has entry {index}: server {peer} has reported it as committed, and this server \
                  lacks it. Start server {peer}, or another server that has the entry"
+            ),
+            Self::CopyAwaitsVoters { voters } => write!(
+                f,
+                "this server's files are a copy and may lack acknowledged writes, so it doesn't vote until it has reached \
+                 these servers: {ids}. Start them. If one is gone for good, restart this server with its id in the option \
+                 assume_stopped (--assume-stopped), which gives up any write that only that server has",
+                ids = Configuration::new(voters.iter().copied())
             ),
             Self::WouldFoundAlone => f.write_str(
                 "this server lists only itself, so it would create a second cluster if it lost its disk: restart it with \

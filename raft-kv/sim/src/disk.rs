@@ -9,6 +9,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_core_sim::internals::chance;
 use raft_core_sim::{Rng, SimulatedDisk};
@@ -46,6 +47,8 @@ struct SimDirectory {
     torn: (u64, u64),
     coverage: Coverage,
     unreserved_len: u64,
+    /// How often all files were replaced by copies. It serves as their creation time.
+    copies: u64,
 }
 
 #[derive(Debug)]
@@ -316,6 +319,11 @@ impl SimulatedDisk for SimDisk {
         device.torn = (0, 0);
         device.coverage = Coverage::default();
     }
+
+    fn copy_files(&self) -> bool {
+        self.device.borrow_mut().copies += 1;
+        true
+    }
 }
 
 impl Disk for SimDisk {
@@ -328,6 +336,10 @@ impl Disk for SimDisk {
             fn lacks_space(&self) -> bool;
             fn has_space_for(&self, bytes: u64) -> bool;
         }
+    }
+
+    fn created(&self, _file: &str) -> Result<Option<SystemTime>, DiskError> {
+        Ok(Some(UNIX_EPOCH + Duration::from_secs(self.device.borrow().copies)))
     }
 
     /// Refuses to read bytes that this run wrote and that are not durable (contract 4).

@@ -11,6 +11,7 @@ use raft_core::GroupId;
 use raft_core::storage::Incarnation;
 
 use super::seal::SEAL;
+use super::seal_time::SEAL_TIME;
 use super::segments::{PARTIAL, RECEIVING, SPARE, is_snapshot, segment_number};
 use super::{BlockLog, LogOptions, OpenError};
 use crate::block::Genesis;
@@ -104,10 +105,10 @@ fn check_empty(dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Whether this is the name of a segment, a snapshot, the seal, or one of their temporary files.
+/// Whether this is the name of a segment, a snapshot, the seal, its record, or one of their temporary files.
 pub(super) fn is_part_of_log(name: &str) -> bool {
     let is_temporary = [PARTIAL, RECEIVING, SPARE].iter().any(|prefix| name.starts_with(prefix));
-    segment_number(name).is_some() || is_snapshot(name) || name == SEAL || is_temporary
+    segment_number(name).is_some() || is_snapshot(name) || name == SEAL || name.starts_with(SEAL_TIME) || is_temporary
 }
 
 #[cfg(test)]

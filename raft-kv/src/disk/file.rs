@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::GroupId;
 
@@ -230,6 +230,12 @@ impl Disk for FileDisk {
         let opened = self.directory.open(self.entry(file)?.file);
         let metadata = opened.and_then(|opened| opened.metadata());
         Ok(metadata.map_err(|error| self.directory.failed("read the length of", file, &error))?.len())
+    }
+
+    fn created(&self, file: &str) -> Result<Option<SystemTime>, DiskError> {
+        let opened = self.directory.open(self.entry(file)?.file);
+        let metadata = opened.and_then(|opened| opened.metadata());
+        Ok(metadata.map_err(|error| self.directory.failed("read the creation time of", file, &error))?.created().ok())
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {

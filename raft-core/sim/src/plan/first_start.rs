@@ -87,10 +87,13 @@ impl RunPlan {
             let others = (1..=voters).filter(|id| *id != copied);
             let stale: Vec<u32> = others.clone().take((voters / 2) as usize).collect();
             let current: Vec<u32> = others.filter(|id| !stale.contains(id)).chain([copied]).collect();
-            self.add(at, InjectedFault::Partition { sides: vec![stale.clone(), current.clone()], lasts: age });
+            // The restored server may get a message from a leader before it loses contact.
+            let lasts =
+                age + between(rng, Time::ZERO, self.shape.tick.times(self.shape.heartbeat_ticks.into()).times(2));
+            self.add(at, InjectedFault::Partition { sides: vec![stale.clone(), current.clone()], lasts });
             if chance(rng, 700) {
                 let sides = vec![stale.into_iter().chain([copied]).collect(), current];
-                self.add(at + age, InjectedFault::Partition { sides, lasts: Time::secs(3) });
+                self.add(at + lasts, InjectedFault::Partition { sides, lasts: Time::secs(3) });
             }
         }
     }

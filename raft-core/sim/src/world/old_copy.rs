@@ -1,27 +1,30 @@
-//! A server restarts from an old copy of its disk after a power cut, and must not make the cluster lose an entry that a
-//! reachable server knows to be committed.
+//! A server restarts from an old copy of its disk, and must not make the cluster lose an entry that a reachable server
+//! knows to be committed.
 //!
 //! ```text
-//!   a copy is taken ──> the cluster goes on ──> all servers stop, and the copy is restored ──> all servers start
+//!   a copy is taken ──> the cluster goes on ──> the server stops, and the copy is restored ──> the server starts
 //! ```
 //!
+//! The other servers either keep running or suffer a power cut. The copy either overwrites the files or consists of new
+//! ones, which the storage may be able to tell.
+//!
 //! The restored server is *informed* once a greeting has named an entry at least as new as the last one that was
-//! committed before the cut. If it has waited for as long as it has to, and still isn't informed,
-//! `docs/reference/limits.md` allows a loss. The world then takes the copy away again, as a lost disk. So any loss that
-//! the oracle finds is a bug.
+//! committed before the restore. If it has asked all voters and has waited for as long as it has to, and still isn't
+//! informed, `docs/reference/limits.md` allows a loss. The world then takes the copy away again, as a lost disk. So any
+//! loss that the oracle finds is a bug.
 
 use std::collections::BTreeSet;
 
 use raft_core::error::StorageError;
 use raft_core::message::Body;
 use raft_core::storage::{HardState, Incarnation};
-use raft_core::{LogIndex, NodeId, Storage, Term};
+use raft_core::{LogIndex, Message, NodeId, Storage, Term};
 
 use super::recovery::Backup;
 use super::server::ServerInput;
 use super::{World, WorldEvent};
 use crate::report::Failure;
-use crate::time::{Time, between};
+use crate::time::{Time, between, chance};
 use crate::trace::TraceEvent;
 
 /// A copy of one server's disk.
@@ -38,18 +41,21 @@ pub(super) struct DiskCopy {
 #[derive(Debug)]
 pub(super) struct RestoredServer {
     id: NodeId,
-    /// The last entry that was committed before the power cut.
+    /// The last entry that was committed before the restore.
     committed: (Term, LogIndex),
     /// The other voters.
     voters: Vec<NodeId>,
+    /// Whether the storage can tell that it is a copy, so that the server must wait for all voters.
+    is_recognizable: bool,
     process: RestoredProcess,
 }
 
-/// The ticks and greetings that the restored server has received since its last start.
+/// The ticks and greetings that the restored server has exchanged since its last start.
 #[derive(Debug, Default)]
 struct RestoredProcess {
     boot_id: u64,
     ticks: u32,
+    asked: BTreeSet<NodeId>,
     greeted_by: BTreeSet<NodeId>,
     is_informed: bool,
 }
@@ -72,13 +78,49 @@ impl<S: Storage> World<'_, S> {
         true
     }
 
-    /// Cuts the power, and restores the copy, unless that could lose something that no server can detect.
+    /// Restores the copy, unless that could lose something that no server can detect.
     pub(super) fn restore_copy(&mut self) -> Result<(), Failure> {
         let Some(copy) = self.disk_copy.take() else { return Ok(()) };
         let id = copy.server;
-        let Some(restored) = self.plan_restore(&copy) else { return Ok(()) };
+        let Some(mut restored) = self.plan_restore(&copy) else { return Ok(()) };
 
-        // The leader has had time to record its commit index.
+        let has_power_cut = !self.may_restore_under_leader(id) || chance(&mut self.fault_rng, 400);
+        if has_power_cut {
+            self.cut_power();
+        } else {
+            self.restart(id, Time::millis(1));
+            self.drop_messages_from(id);
+        }
+
+        self.change(id, |server| {
+            server.device.disk.wipe();
+            server.repair();
+            server.list.forget_history();
+            server.is_lost = true;
+        });
+        self.oracle.wiped(id);
+        self.write_offline(id, copy.log.writes(copy.hard_state)).map_err(|error| {
+            Failure::new("recovery", format!("the copy of server {id} cannot be restored: {error}"))
+        })?;
+        if chance(&mut self.fault_rng, 400) {
+            self.change(id, |server| restored.is_recognizable = server.device.disk.copy_files());
+        }
+        self.restored = Some(restored);
+        *self.faults.entry("restored copy").or_default() += 1;
+        let when = if has_power_cut { "after a power cut" } else { "while the others run" };
+        self.record(|| TraceEvent::Fault { words: format!("{when}, server {id} has its old copy") });
+        Ok(())
+    }
+
+    /// Whether the leader is another server, and holds no acknowledgement of this one with which it could still commit
+    /// an entry. No server could tell that such an entry is missing.
+    fn may_restore_under_leader(&self, id: NodeId) -> bool {
+        let Some(status) = self.leader_node().map(|leader| leader.status()) else { return false };
+        status.followers.iter().any(|(follower, it)| *follower == id && it.match_index() <= status.commit_index)
+    }
+
+    /// Restarts all servers, after the leader has had time to record its commit index.
+    fn cut_power(&mut self) {
         if let Some(leader) = self.leader() {
             if let Some(process) = self.servers.process_mut(leader) {
                 let commit_index = process.replica.node().commit_index();
@@ -92,21 +134,6 @@ impl<S: Storage> World<'_, S> {
             self.restart(server, down);
         }
         self.close_connections(|_| false);
-
-        self.change(id, |server| {
-            server.device.disk.wipe();
-            server.repair();
-            server.list.forget_history();
-            server.is_lost = true;
-        });
-        self.oracle.wiped(id);
-        self.write_offline(id, copy.log.writes(copy.hard_state)).map_err(|error| {
-            Failure::new("recovery", format!("the copy of server {id} cannot be restored: {error}"))
-        })?;
-        self.restored = Some(restored);
-        *self.faults.entry("restored copy").or_default() += 1;
-        self.record(|| TraceEvent::Fault { words: format!("after a power cut, server {id} has its old copy") });
-        Ok(())
     }
 
     /// Returns the state of the restored server, or `None` if the copy must not be restored now.
@@ -134,7 +161,18 @@ impl<S: Storage> World<'_, S> {
             return None;
         }
         let voters = leader.configuration().voters().iter().copied().filter(|voter| *voter != id).collect();
-        Some(RestoredServer { id, committed: (term, index), voters, process: RestoredProcess::default() })
+        let process = RestoredProcess::default();
+        Some(RestoredServer { id, committed: (term, index), voters, is_recognizable: false, process })
+    }
+
+    /// Records the voters that the restored server has greeted.
+    pub(super) fn watch_restored_output(&mut self, message: &Message) {
+        if let Some(restored) = &mut self.restored
+            && restored.id == message.from
+            && message.body.asks_for_greeting()
+        {
+            restored.process.asked.insert(message.to);
+        }
     }
 
     /// Follows an input that a server is about to handle. Returns `false` if the server has lost its copy instead.
@@ -162,8 +200,10 @@ impl<S: Storage> World<'_, S> {
             }
             _ => {}
         }
-        let has_waited = process.ticks >= self.plan.shape.election_ticks
-            || restored.voters.iter().all(|voter| process.greeted_by.contains(voter));
+        let has_greeted = |voter| process.greeted_by.contains(voter);
+        let has_asked = restored.voters.iter().all(|voter| has_greeted(voter) || process.asked.contains(voter));
+        let may_give_up = !restored.is_recognizable && has_asked && process.ticks >= self.plan.shape.election_ticks;
+        let has_waited = may_give_up || restored.voters.iter().all(has_greeted);
         if process.is_informed || !has_waited {
             return true;
         }

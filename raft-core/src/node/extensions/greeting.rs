@@ -127,12 +127,12 @@ impl<S: Storage> Node<S> {
     /// Returns the peers whose greetings this server lacks: founders without a recent report, and members or listed
     /// servers that haven't greeted it since its start.
     pub(crate) fn awaited_peers(&self) -> Vec<NodeId> {
-        // A follower gets all that it needs from its leader.
-        let is_following = self.leader().is_some_and(|leader| leader != self.config.id);
-        if is_following || !self.identity.incarnation.is_known() {
+        // Having a leader isn't enough, because it may fail before this server has caught up (`old_copy.rs`).
+        if self.is_updated_by_leader() || !self.identity.incarnation.is_known() {
             return Vec::new();
         }
         let mut peers = self.ungreeted_in_list();
+        peers.extend(self.voters_awaited_by_copy());
         if self.is_empty() {
             let lifetime = self.config.election_timeout_ticks.into();
             let founders = self.other_founders().into_iter();

@@ -6,14 +6,16 @@
 //! So each greeting names the last entry that its sender knows to be committed. Every leader must have that entry
 //! (§5.4.3), so a server neither campaigns nor votes for a log that is less up-to-date (§5.4.1). In a cluster whose
 //! disks forget nothing, that only rules out candidates who would have lost anyway. After a start, a server first waits
-//! for the greetings of the other voters and of the servers on its list, but no longer than an election timeout.
+//! for the greetings of the other voters and of the servers on its list, but no longer than an election timeout. It
+//! keeps asking the silent members until a leader has brought it up to date.
 //!
 //! The entry is only kept in memory, and isn't passed on. If its last copy is gone for good, an operator can give it up
 //! by restarting the remaining servers.
 //!
 //! # Limits
 //!
-//! This doesn't help if no reachable server knows that the entry is committed.
+//! This doesn't help if no reachable server knows that the entry is committed. A server that can tell that it has a copy
+//! also waits for the unreachable ones (`copied_storage.rs`).
 
 use alloc::vec::Vec;
 
@@ -49,11 +51,36 @@ impl<S: Storage> Node<S> {
         self.is_known_to_lag(self.log.last().term, self.log.last().index)
     }
 
-    /// Tells the operator once why a server with data doesn't campaign although it has had no leader for a while.
+    /// Whether the durable part of this server's log has the entry that a peer has reported as committed.
+    pub(in crate::node) fn has_stored_reported_entry(&self) -> bool {
+        let (term, index) = self.last_persisted();
+        !self.is_known_to_lag(term, index)
+    }
+
+    /// Whether this server follows a leader, and has stored every entry that was committed before its own start. The
+    /// leader's greeting covers the entries of its term, and any entry of that term covers the earlier ones (§5.4.3).
+    pub(in crate::node) fn is_updated_by_leader(&self) -> bool {
+        self.leader().is_some_and(|leader| self.peers.has_greeted(leader))
+            && self.last_persisted().0 == self.current_term
+            && self.has_stored_reported_entry()
+    }
+
+    /// Returns the term and the index of the last durable entry, or zeros if the storage can't be read.
+    fn last_persisted(&self) -> (Term, LogIndex) {
+        let index = self.log.persisted_index();
+        self.log.term(&self.storage, index).map(|term| (term, index)).unwrap_or_default()
+    }
+
+    /// Tells the operator once why a server doesn't campaign although it has had no leader for a while.
     pub(in crate::node) fn report_missing_entry(&mut self) {
-        let is_due = self.election_elapsed == self.config.election_timeout_ticks.saturating_mul(PATIENCE_TIMEOUTS);
+        if self.election_elapsed != self.config.election_timeout_ticks.saturating_mul(PATIENCE_TIMEOUTS) {
+            return;
+        }
+        let voters = self.voters_awaited_by_copy();
+        if !voters.is_empty() {
+            self.notify(Notice::CopyAwaitsVoters { voters });
+        }
         if let Some((peer, (_, index))) = self.peers.committed()
-            && is_due
             && !self.is_empty()
             && self.lacks_committed_entry()
         {
@@ -61,9 +88,13 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Whether this server has just started, and still waits for the greeting of another voter or listed server.
+    /// Whether this server has just started or has a copy, and still waits for the greeting of another voter or listed
+    /// server.
     pub(in crate::node) fn awaits_greetings(&self) -> bool {
-        if self.now >= self.peers.start_wait_end() || self.leader().is_some() {
+        if !self.voters_awaited_by_copy().is_empty() {
+            return true;
+        }
+        if self.now >= self.peers.start_wait_end() || self.is_updated_by_leader() {
             return false;
         }
         let current = self.configurations.current();

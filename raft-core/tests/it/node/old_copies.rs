@@ -7,7 +7,7 @@ use raft_core::storage::{Incarnation, LineageId, SnapshotMeta};
 use raft_core::{Digest, Event, LogIndex, Message, Node, NodeId, Storage as _, Term};
 use raft_suite::internals::Cluster;
 
-use crate::support::cluster::{ELECTION_TIMEOUT, change};
+use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change};
 use crate::support::founders::{config, disk, notices, votes_of_3, with_data};
 use crate::support::messages::message;
 use crate::support::servers::address;
@@ -65,6 +65,21 @@ fn d10_an_old_copy_does_not_outvote_a_running_server_that_has_the_write() {
     cluster.reconnect();
     cluster.run(4 * ELECTION_TIMEOUT);
     assert_eq!(cluster.applied, [["x", "y"]; 3]);
+}
+
+#[test]
+fn d10_an_old_copy_that_already_has_a_leader_still_asks_what_is_committed() {
+    let mut cluster = restored();
+    cluster.tick(1, HEARTBEAT_INTERVAL);
+    cluster.network.retain(|message| message.to == NodeId(3) && matches!(message.body, Body::Heartbeat(_)));
+    cluster.deliver(0);
+    assert_eq!(cluster.node(3).leader(), Some(NodeId(1)));
+
+    // The leader fails before it has sent the missing entry.
+    cluster.tick(3, 1);
+    deliver_greetings(&mut cluster, |_| ());
+    cluster.tick(3, 2 * ELECTION_TIMEOUT);
+    assert_eq!(votes_of_3(&mut cluster, 3, OLD_END), [false; 2]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod clocks;
 mod cluster_requests;
 mod compaction;
 mod comparisons;
+mod copies;
 mod cost;
 mod databases;
 mod fencing;

@@ -24,6 +24,7 @@ pub struct ControlledStorage {
     /// The events and the actions of all steps of the node. `None` until a step has ended.
     pub steps: Vec<(Event, Option<Vec<Action>>)>,
     pub seals: usize,
+    pub is_copy: bool,
     reported: WriteId,
 }
 
@@ -43,6 +44,7 @@ impl ControlledStorage {
             snapshot_error: None,
             steps,
             seals: 0,
+            is_copy: false,
             reported,
         }
     }
@@ -90,6 +92,12 @@ impl Storage for ControlledStorage {
     }
     fn has_space_for_growth(&self, bytes: u64) -> bool {
         bytes < self.growth_bytes
+    }
+    fn is_copy(&self) -> bool {
+        self.is_copy
+    }
+    fn accept_copy(&mut self) {
+        self.is_copy = false;
     }
     fn seal(&mut self, _: LogIndex) {
         self.seals += 1;

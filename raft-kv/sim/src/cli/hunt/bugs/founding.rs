@@ -122,6 +122,14 @@ pub(super) fn old_copies() -> Vec<SeededBug> {
             .replace("self.awaits_greetings() || self.is_known", "self.is_known")
             // A candidate must ask within the first moments of the restored server, which few seeds have.
             .noticed_by("scenarios::disks::d10_a_restored_server_waits_for_the_others_before_it_votes"),
+        SeededBug::new("FollowerAsksNobody", "D10")
+            .effect("A restored server that has a leader doesn't ask what is committed, and then outvotes that leader.")
+            .in_file("raft-core/src/node/extensions/greeting.rs")
+            .replace("if self.is_updated_by_leader() ||", "if self.leader().is_some_and(|id| id != self.config.id) ||"),
+        SeededBug::new("CopyWaitsBriefly", "D10")
+            .effect("A server whose files are a copy votes although it hasn't reached the voter that has a write.")
+            .in_file("raft-core/src/node/extensions/old_copy.rs")
+            .replace("if !self.voters_awaited_by_copy().is_empty() {", "if false {"),
         SeededBug::new("OtherCommittedHashIgnored", "D10")
             .effect("A follower carries on although the leader has committed another entry in place of one of its own.")
             .in_file("raft-core/src/node/paper/replication.rs")
