@@ -120,7 +120,7 @@ use raft_core::message::Body;
 use raft_core::replica::{Outcome, Reply, RequestId};
 use raft_core::status::RoleName;
 use raft_core::storage::{HardState, Incarnation};
-use raft_core::{Configuration, LogIndex, Message, Node, NodeId, Replica, StateMachine, Storage, Term, Transport};
+use raft_core::{LogIndex, Message, Node, NodeId, Replica, StateMachine, Storage, Term, Transport};
 
 use crate::plan::ServerLimits;
 use crate::report::Failure;

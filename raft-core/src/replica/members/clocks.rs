@@ -47,7 +47,7 @@ struct VoterClock {
     ask_at: u64,
     /// The number of attempts since its last response.
     attempts: u32,
-    /// The tick of its last response.
+    /// The tick of its last response, until its next question.
     responded_at: Option<u64>,
 }
 
@@ -195,8 +195,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn ask_in_return(&mut self, id: NodeId) {
         let now = self.node.now();
         let interval = u64::from(self.node.config().heartbeat_ticks);
-        let Some(voter) = self.members.clocks.voters.get(&id) else { return };
-        if voter.responded_at.is_none_or(|tick| now >= tick + interval) {
+        let Some(voter) = self.members.clocks.voters.get_mut(&id) else { return };
+        let responded_at = voter.responded_at.take();
+        if responded_at.is_none_or(|tick| now >= tick + interval) {
             self.ask_for_clock(id);
         }
     }

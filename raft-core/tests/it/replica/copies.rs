@@ -14,7 +14,8 @@ const LONG_WAIT: u32 = 30 * ELECTION_TIMEOUT;
 fn stopped() -> (Servers, [MemStorage; 3]) {
     let mut servers = Servers::new();
     servers.increment(1, 1);
-    let copy = servers[2].node().storage().inner.clone();
+    let copy = servers.stop(2);
+    servers.start(2, Some(copy.clone()), |_| ());
     let third = servers.stop(3);
     assert_eq!(servers.increment(1, 1), 2);
     servers.run(ELECTION_TIMEOUT);

@@ -7,7 +7,7 @@ use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payl
 use raft_typed::{Application, Typed, codec, encode};
 use serde::{Deserialize, Serialize};
 
-use crate::support::servers::{Servers, add, address, empty_storage, transfer};
+use crate::support::servers::{Servers, add, address, transfer};
 use crate::support::sum::Sum;
 
 /// Its lower half is the id of server 1.

@@ -111,8 +111,9 @@ fn a2_a_migration_can_sort_the_lists_that_differ() {
 #[test]
 fn a2_a_cluster_with_an_older_initial_version_compares_the_order_too() {
     let configure = Box::new(|config: &mut Config, _: &mut Limits| config.initial_version = Some(1));
-    let mut servers = Servers { configure, ..stopped::<2>() }.started();
-    assert!(finds_difference(&mut servers));
+    let servers = Servers { configure, ..stopped::<2>() }.started();
+    // A release only compares whole states while its own version is active.
+    assert!(finds_difference(&mut install::<2, 1>(servers)));
 }
 
 /// Ten election timeouts. A comparison begins three after the last write.
