@@ -374,11 +374,36 @@ fn memory_kib(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn c9_a_write_whose_reply_has_no_text_is_not_reported_as_refused() {
+fn c9_a_write_that_cannot_return_the_old_value_leaves_it_alone() {
     let mut cluster = Cluster::new(1);
     cluster.redis = true;
     cluster.start_all();
+    let connection = &mut connect(cluster.redis_port(1)).unwrap();
     cluster.client(1, &["put", "b'k'", "[1]"]).ok();
-    let error = redis::cmd("GETDEL").arg("k").exec(&mut connect(cluster.redis_port(1)).unwrap()).unwrap_err();
-    assert_eq!(error.code(), Some("UNKNOWN"));
+    let stored = cluster.client(1, &["get", "b'k'"]).ok()["result"].clone();
+    assert!(!stored.is_null());
+
+    for line in ["GETDEL k", "GETSET k v", "SET k v GET", "SET k v XX GET", "GETEX k PXAT 1", "GETEX k EX 100"] {
+        let alone = String::from_utf8(exchange(cluster.redis_port(1), format!("{line}\r\nQUIT\r\n").as_bytes(), None));
+        assert!(alone.unwrap().starts_with("-WRONGTYPE "), "{line}");
+
+        // The writes around it, which share its commit, are still applied.
+        for commands in
+            [format!("SET n 1\r\n{line}\r\nINCR n"), format!("MULTI\r\nSET n 1\r\n{line}\r\nINCR n\r\nEXEC")]
+        {
+            let replies = exchange(cluster.redis_port(1), format!("{commands}\r\nQUIT\r\n").as_bytes(), None);
+            let replies = String::from_utf8(replies).unwrap();
+            assert!(replies.contains("+OK\r\n-WRONGTYPE ") && replies.ends_with(":2\r\n+OK\r\n"), "{replies}");
+        }
+        assert_eq!(cluster.client(1, &["get", "b'k'"]).ok()["result"], stored, "{line}");
+        assert_eq!(cmd("TTL").arg("k").query(connection), Ok(-1), "{line}");
+    }
+
+    // A missing key, an empty text and the largest value are all replaced.
+    let largest = "v".repeat(3 << 19);
+    let mut old = None;
+    for new in ["", &largest, "last"] {
+        assert!(cmd("GETSET").arg("text").arg(new).query::<Option<String>>(connection).unwrap().as_deref() == old);
+        old = Some(new);
+    }
 }

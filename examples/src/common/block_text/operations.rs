@@ -57,10 +57,15 @@ fn sequence_text(mut operations: &[Operation], levels: u32) -> String {
     while let Some(operation) = operations.split_off_first() {
         let mut text = operation_text(operation);
         if let (Operation::If { then, otherwise, .. }, Some(levels)) = (operation, levels.checked_sub(1)) {
-            for (word, count) in [("then", *then), ("else", *otherwise)] {
-                let count = usize::try_from(count).unwrap_or(usize::MAX).min(operations.len());
-                if let Some(branch @ [_, ..]) = operations.split_off(..count) {
+            for (word, opposite, count) in [("then", "else", *then), ("else", "then", *otherwise)] {
+                let count = usize::try_from(count).unwrap_or(usize::MAX);
+                // A branch may reach beyond the one that contains its `If`, as in the Redis port's `GETSET`.
+                let beyond = count.saturating_sub(operations.len());
+                if let Some(branch @ [_, ..]) = operations.split_off(..count - beyond) {
                     text += &format!(" {word} ({})", sequence_text(branch, levels));
+                }
+                if beyond > 0 {
+                    text += &format!(" {opposite} skip the next {beyond}");
                 }
             }
         }
@@ -153,6 +158,13 @@ mod tests {
         let Ok(Some(ClientCommand::Transaction { conditions, then, otherwise })) = parsed else { panic!("{parsed:?}") };
         let operations = Operation::branch(conditions, then, otherwise);
         assert_eq!(command_text(&operations), expected);
+    }
+
+    #[test]
+    fn a_branch_that_reaches_beyond_the_outer_one_shows_what_it_skips() {
+        let check = Operation::If { conditions: Vec::new(), then: 1, otherwise: 0 };
+        let text = command_text(&[check.clone(), check, Operation::Compact { revision: 2 }]);
+        assert!(text.contains("if True then (if True else skip the next 1); compact 2"), "{text}");
     }
 
     #[test]

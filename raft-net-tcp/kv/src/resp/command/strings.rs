@@ -5,7 +5,7 @@
 //! form of the reply. The operations of one command are applied atomically.
 
 use bytes::Bytes;
-use raft_kv::store::{Condition, Edit, Expiry, Key, KvQuery, Operation, Value};
+use raft_kv::store::{Comparison, Condition, Edit, Expiry, Field, Key, KvQuery, Operation, Value};
 
 use super::expiry::{TimeFormat, change_expiry, has_expiry};
 use super::keys::written;
@@ -211,9 +211,18 @@ fn pairs<'a>(call: &Call<'a>) -> Result<&'a [[&'a [u8]; 2]], String> {
     if rest.is_empty() { Ok(pairs) } else { Err(call.spec.length_error()) }
 }
 
-/// Returns a command that applies the operations, and replies with the value that the key had before.
+/// Returns a command that applies the operations, and replies with the value that the key had before. If that value
+/// has no text, the reply is an error, so the operations are skipped (fault C9).
 fn with_old_value(name: &[u8], operations: Vec<Operation>) -> Translation {
-    write(WriteReplyForm::OldValue, std::iter::once(read_value(name)).chain(operations))
+    // A value without a text is the only one that differs from the empty text, but is not greater. For a missing key
+    // and for an empty text, the first check fails and skips only the second one, so the operations are applied. Nested
+    // branches would need a copy of the operations for that case, which a large value has no room for.
+    let key = canonical(name);
+    let compared_with_empty = |comparison| Condition::new(&key, comparison, Field::Text(Bytes::new()));
+    let if_not_empty =
+        Operation::If { conditions: vec![compared_with_empty(Comparison::NotEqual)], then: 1, otherwise: 0 };
+    let if_text = only_if([compared_with_empty(Comparison::Greater)], operations);
+    write(WriteReplyForm::OldValue, [read_value(name), if_not_empty].into_iter().chain(if_text))
 }
 
 pub(super) fn value_of(name: &[u8]) -> KvQuery {

@@ -8,8 +8,7 @@
 //! checks conditions, and skips the following ones unless they hold. Its outcome is `Checked`.
 
 use raft_kv::store::{
-    Condition, EditError, Operation, OperationOutcome, QueryReply, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
-    Value,
+    Condition, EditError, Operation, OperationOutcome, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
 };
 
 use super::read::value_or_null;
@@ -105,13 +104,6 @@ impl WriteCommand {
             // `RENAMENX` has two branches: the outer one checks the source, and the inner one the target.
             (Form::Flag, [Checked { holds }, ..]) | (Form::RenameIfMissing, [_, Checked { holds }, ..]) => {
                 out.integer(u8::from(*holds))
-            }
-            // Another client has stored a value that is no Redis string. The write is applied, but `WRONGTYPE` would
-            // tell the client that nothing was changed (fault C9).
-            (Form::OldValue, [Read { reply: QueryReply::Value { value: Some(old) }, .. }, ..])
-                if Value::text(&old.0).is_none() =>
-            {
-                out.error("UNKNOWN the command was executed, but the old value is a Python literal that has no text");
             }
             (Form::OldValue, [Read { reply, .. }, ..]) | (Form::NewValue, [Edited { .. }, Read { reply, .. }]) => {
                 value_or_null(reply, out);
