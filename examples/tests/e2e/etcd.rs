@@ -15,6 +15,7 @@ mod history;
 mod http2;
 mod import;
 mod keys;
+mod large_results;
 mod leases;
 mod log;
 mod maintenance;

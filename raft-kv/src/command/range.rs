@@ -215,6 +215,16 @@ impl RangeQuery {
         false
     }
 
+    /// Answers this query from a copy of all records in its range. `revision` is that of the store.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn select(&self, mut records: Vec<KeyRecord>, revision: u64) -> RangePage {
+        let count = u64::try_from(records.len()).unwrap_or(u64::MAX);
+        records.retain(|record| self.selects(&record.meta));
+        let more = self.sort_and_limit(&mut records, |it| (&it.key.canonical, &it.meta, &it.value.0));
+        RangePage { records, count, more, revision, next_slice: None }
+    }
+
     /// Returns whether the result has the order in which the store scans its keys, so that it needs no sorting.
     pub(crate) fn is_in_key_order(&self) -> bool {
         self.sort_by == SortBy::Key && !self.is_descending
@@ -225,7 +235,9 @@ impl RangeQuery {
     }
 
     /// Returns whether the records have their values. A sort by value needs them to merge the slices.
-    pub(crate) fn returns_values(&self) -> bool {
+    #[must_use]
+    #[doc(hidden)]
+    pub fn returns_values(&self) -> bool {
         !self.keys_only || self.sort_by == SortBy::Value
     }
 

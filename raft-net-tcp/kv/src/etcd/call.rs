@@ -90,7 +90,8 @@ impl Output {
     /// Encodes the responses, and sends them together. Waits while the client does not read the earlier ones
     /// (backpressure).
     ///
-    /// `memory` is the reservation for the data in the responses. It is released, and the encoded bytes count instead.
+    /// `memory` is the reservation for the data in the responses. It passes to the encoded bytes, so the budget
+    /// cannot refuse responses for which enough is reserved.
     pub(super) async fn send<A: Wire>(
         &mut self,
         responses: impl AsRef<[A]> + Send + 'static,
@@ -114,16 +115,14 @@ impl Output {
 
         let is_large = length > ENCODED_IN_PLACE_BYTES_MAX;
         if is_large {
-            // The responses may have to wait for a thread. They count with their encoded size meanwhile.
-            memory.release();
-            memory.grow(length)?;
+            // The responses may have to wait for a thread. They count with at least their encoded size meanwhile.
+            memory.grow_to(length)?;
         }
         // This fails only if the encoding panics on the other thread, or if the runtime shuts down.
         let encoded = on_other_thread_if(is_large, encode).await?;
-        memory.release();
 
         // The encoded bytes count in the budget until they are sent, so this fails if the budget has no room.
-        let payload = Payload::new(&memory.connection, encoded)?;
+        let payload = Payload::new(memory, encoded)?;
         match self {
             Self::Grpc(output) => output.send(payload).await,
             Self::Json(output) => output.send(payload).await,

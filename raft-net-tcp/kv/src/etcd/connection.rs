@@ -254,6 +254,12 @@ impl Reservation {
         if fits { Ok(()) } else { Err(error::out_of_memory()) }
     }
 
+    /// Like [`grow`](Self::grow), up to a size of `bytes`. Never fails if this reservation has that size already.
+    pub(super) fn grow_to(&self, bytes: usize) -> Result<(), Status> {
+        let missing = bytes.saturating_sub(self.bytes.get());
+        if missing == 0 { Ok(()) } else { self.grow(missing) }
+    }
+
     /// Returns up to `bytes` of this reservation to the budget.
     pub(super) fn shrink(&self, bytes: usize) {
         let bytes = bytes.min(self.bytes.get());
@@ -276,10 +282,13 @@ impl Drop for Reservation {
 }
 
 impl Payload {
-    /// Counts an encoded message towards the budget. Fails if it does not fit, unless it is very short.
-    pub(super) fn new(connection: &Rc<Connection>, bytes: Vec<u8>) -> Result<Self, Status> {
-        let payload = Self::uncounted(connection, bytes);
-        match payload.memory.grow(payload.bytes.len()) {
+    /// Counts an encoded message towards the budget, in place of `reserved`, which is empty afterwards. Fails if the
+    /// message needs more than that and does not fit, unless it is very short.
+    pub(super) fn new(reserved: &Reservation, bytes: Vec<u8>) -> Result<Self, Status> {
+        let payload = Self::uncounted(&reserved.connection, bytes);
+        payload.memory.bytes.swap(&reserved.bytes);
+        payload.memory.shrink(payload.memory.bytes.get().saturating_sub(payload.bytes.len()));
+        match payload.memory.grow_to(payload.bytes.len()) {
             Err(error) if payload.bytes.len() > ALWAYS_SENT_BYTES_MAX => Err(error),
             _ => Ok(payload),
         }

@@ -96,8 +96,8 @@ fn of_refusal(refusal: &Refusal) -> Status {
 /// Clients take most errors to mean that nothing was done, so these become "request timed out" (fault C9).
 pub(super) fn after_write(error: Status) -> Status {
     match error.code() {
-        // Unknown reports the result of a lock or an election. The other two do not deny the write.
-        Code::Unknown | Code::DeadlineExceeded | Code::DataLoss => error,
+        // Unknown reports the result of a lock or an election. An exceeded deadline does not deny the write.
+        Code::Unknown | Code::DeadlineExceeded => error,
         _ => timed_out(),
     }
 }
@@ -125,9 +125,11 @@ pub(super) fn out_of_memory() -> Status {
     )
 }
 
-/// The error for a write that is applied, but whose deferred reads have failed (`large_results.rs`).
-pub(super) fn results_lost(cause: &Status) -> Status {
-    Status::data_loss(format!("the write was applied, but its results cannot be read: {}", cause.message()))
+/// The error for a write that is refused because its results exceed the memory budget (`large_results.rs`).
+pub(super) fn results_too_large() -> Status {
+    Status::resource_exhausted(
+        "the results of this write need too much memory, so it was not applied: split it, or leave out prev_kv",
+    )
 }
 
 /// The error of etcd for a write that may be applied.

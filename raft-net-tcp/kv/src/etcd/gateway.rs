@@ -74,7 +74,7 @@ async fn respond(connection: &Rc<Connection>, request: Request<RequestBody>) -> 
         // Without the box, each request would have room for this state.
         let (mut head, body) = Box::pin(probe(connection, &uri)).await.into_parts();
         content_type = head.headers.remove(CONTENT_TYPE).unwrap_or(content_type);
-        match Payload::new(connection, body.into()) {
+        match Payload::new(&connection.reservation(), body.into()) {
             Ok(body) => Some((head.status, body)),
             // The answer does not fit into the memory budget.
             Err(error) => Some((http_status(error.code()), Payload::uncounted(connection, error.message().into()))),

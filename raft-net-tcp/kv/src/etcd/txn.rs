@@ -55,7 +55,9 @@ impl Handler {
         operations.push(Operation::read(KvQuery::Status));
         let mut outcomes = match self.write(operations.into()).await {
             // The store has undone the command. It may fit without its reads (`large_results.rs`).
-            Err(LocalError::Store(StoreError::TooMuchWork)) => self.write_then_read(translate(&request)?).await?,
+            Err(LocalError::Store(StoreError::TooMuchWork)) => {
+                self.write_with_large_results(translate(&request)?).await?
+            }
             outcomes => Vec::from(outcomes?),
         };
 
