@@ -270,3 +270,43 @@ fn django_and_flask_session_work_with_their_defaults() {
     let ports = (1..=3).map(|id| cluster.redis_port(id).to_string());
     run_program(Command::new("python3").arg("-").args(ports), include_str!("redis_keys/applications.py")).code(0);
 }
+
+#[test]
+fn the_lease_of_a_key_counts_as_its_expiry() {
+    let (cluster, mut connection) = single_server();
+    let lease = cluster.client(1, &["lease", "grant", "1h"]).ok()["result"].as_str().unwrap().to_owned();
+    let attach = || cluster.client(1, &["put", "b'k'", "b'v'", "--lease", &lease]).ok();
+    let command = |line: &str| {
+        let mut command = redis::Cmd::new();
+        command.arg(Vec::from_iter(line.split(' ')));
+        command
+    };
+    let is_about_an_hour = |seconds: i64| (3000..=3601).contains(&seconds);
+
+    attach();
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
+    for (name, unit, start) in [("TTL", 1, 0), ("PTTL", 1000, 0), ("EXPIRETIME", 1, now), ("PEXPIRETIME", 1000, now)] {
+        let time: i64 = cmd(name).arg("k").query(&mut connection).unwrap();
+        assert!(is_about_an_hour(time / unit - start), "{name}: {time}");
+    }
+    // Between writes, the reads are part of a command.
+    for is_transaction in [false, true] {
+        let mut commands = pipe();
+        if is_transaction {
+            commands.atomic();
+        }
+        for _ in 0..20 {
+            commands.set("other", 1).ignore().cmd("TTL").arg("k");
+        }
+        let times: Vec<i64> = commands.query(&mut connection).unwrap();
+        assert!(times.len() == 20 && times.iter().copied().all(is_about_an_hour), "{times:?}");
+    }
+
+    assert_eq!(command("EXPIRE k 9000 NX").query(&mut connection), Ok(0));
+    assert_eq!(command("EXPIRE k 9000 XX").query(&mut connection), Ok(1));
+    for (line, reply) in [("PERSIST k", "1"), ("GETEX k PERSIST", "v")] {
+        attach();
+        assert_eq!(command(line).query::<String>(&mut connection).unwrap(), reply);
+        assert_eq!(command("TTL k").query(&mut connection), Ok(-1), "{line}");
+    }
+}

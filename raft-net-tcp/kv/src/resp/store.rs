@@ -1,9 +1,11 @@
 //! The requests that Redis connections send to the store, and the translation of its errors into Redis errors.
 
+use std::time::Duration;
+
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::internals::Right;
-use raft_kv::store::{KvQuery, Operation, Outcomes, QueryReply, StoreError};
+use raft_kv::store::{KvQuery, LeaseId, Lifetime, Operation, Outcomes, QueryReply, StoreError};
 use raft_kv::users::{Access, UserError};
 use raft_net_tcp::{Error, Rejection, ServerError};
 
@@ -49,6 +51,30 @@ impl LocalStore {
             [QueryReply::Malformed { what }] => Err(invalid(what)),
             _ => Ok(replies.into()),
         }
+    }
+
+    /// Returns the replies to the queries of `TTL`, with the key's lease replaced by the date at which it ends unless
+    /// it is renewed. Only the replies name the lease, so this needs another read. A local one is recent enough,
+    /// because this server has produced the replies.
+    pub(super) async fn resolve_lease(
+        &self,
+        id: LeaseId,
+        replies: &[QueryReply],
+    ) -> Result<[QueryReply; 2], LocalError> {
+        let [QueryReply::Range(page), QueryReply::Status(status)] = replies else { return Err(unexpected_reply()) };
+        let QueryReply::Lease(found) = self.query(&KvQuery::Lease { id, keys_from: None }, Consistency::Local).await?
+        else {
+            return Err(unexpected_reply());
+        };
+        // The lease may have ended or been renewed since the replies.
+        let remaining =
+            found.lease.map_or(Duration::ZERO, |lease| status.remaining(lease.deadline, status.unix).min(lease.ttl));
+
+        let mut page = page.clone();
+        for record in &mut page.records {
+            record.meta.lifetime = Lifetime::Until(status.unix.saturating_add(remaining));
+        }
+        Ok([QueryReply::Range(page), QueryReply::Status(status.clone())])
     }
 }
 

@@ -6,7 +6,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_kv::store::{Comparison, Condition, Expiry, Field, Key, KeyRange, KvQuery, Lifetime, Operation, StoreStatus};
+use raft_kv::store::{
+    Comparison, Condition, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Lifetime, Operation, StoreStatus,
+};
 
 use super::keys::names_in;
 use super::read::{ReadReplyForm, read};
@@ -25,7 +27,8 @@ pub(in crate::resp) enum TimeFormat {
 /// `EXPIRE key time [NX | XX | GT | LT]`, and its variants for the other formats.
 ///
 /// The options are conditions: the key has no expiry (`NX`), it has one (`XX`), or the new one is later (`GT`) or
-/// earlier (`LT`) than the present one.
+/// earlier (`LT`) than the present one. A lease is an expiry too. It may be renewed forever, so it counts as later than
+/// any date.
 pub(in crate::resp) fn expire(call: &Call<'_>, format: TimeFormat) -> Translation {
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
     for word in call.words_from(3) {
@@ -48,42 +51,51 @@ pub(in crate::resp) fn expire(call: &Call<'_>, format: TimeFormat) -> Translatio
     // Unlike `SET`, this accepts a time of 0 or less, which deletes the key.
     let expiry = format.parse(call, call.word(2), i64::MIN)?;
     let present = |comparison, other| Condition::new(&key, comparison, Field::Expiry(other));
-    // The key must exist. No comparison of the expiry holds for a missing key, so each option implies that.
-    let has_option = nx || xx || gt || lt;
-    let conditions = [
-        if has_option { None } else { Some(Condition::exists(&key, true)) },
-        if nx { Some(present(Comparison::Equal, Expiry::Never)) } else { None },
-        if xx { Some(has_expiry(&key)) } else { None },
-        if gt { Some(present(Comparison::Less, expiry)) } else { None },
-        if lt { Some(present(Comparison::Greater, expiry)) } else { None },
-    ];
-    write(WriteReplyForm::Flag, change_expiry(call.word(1), conditions.into_iter().flatten(), expiry))
+    // The key must exist. No comparison of the expiry holds for a missing key, so each of them implies that.
+    let conditions = if nx {
+        is_permanent(&key)
+    } else if gt {
+        vec![present(Comparison::Less, expiry)]
+    } else if lt {
+        vec![present(Comparison::Greater, expiry)]
+    } else {
+        vec![Condition::exists(&key, true)]
+    };
+    let change = if xx { replace_expiry } else { change_expiry };
+    write(WriteReplyForm::Flag, change(call.word(1), conditions, expiry))
 }
 
 /// `PERSIST key`: removes the expiry.
 pub(in crate::resp) fn persist(call: &Call<'_>) -> Translation {
-    write(WriteReplyForm::Flag, change_expiry(call.word(1), [has_expiry(&canonical(call.word(1)))], Expiry::Never))
+    let exists = Condition::exists(&canonical(call.word(1)), true);
+    write(WriteReplyForm::Flag, replace_expiry(call.word(1), vec![exists], Expiry::Never))
 }
 
 /// `TTL key`, and its variants for the other formats. The record of the key has the date, and the status has the
-/// current time.
+/// current time. For a key on a lease, the connection looks up the date with `LocalStore::resolve_lease`.
 pub(in crate::resp) fn ttl(call: &Call<'_>, format: TimeFormat) -> Translation {
     read(ReadReplyForm::Expiry(format), [names_in(KeyRange::key(&canonical(call.word(1))), 1), KvQuery::Status])
 }
 
-/// Returns the condition that a key exists and has an expiry.
-pub(super) fn has_expiry(canonical: &[u8]) -> Condition {
-    Condition::new(canonical, Comparison::NotEqual, Field::Expiry(Expiry::Never))
-}
-
 /// Returns the operations that set the expiry of a key and keep its value, if the conditions hold. These must imply
 /// that the key exists: otherwise the write could fail, and undo the other commands of its transaction.
-pub(super) fn change_expiry(
-    name: &[u8],
-    conditions: impl IntoIterator<Item = Condition>,
-    expiry: Expiry,
-) -> Vec<Operation> {
-    only_if(conditions, [Operation::Write { key: Key::of_bytes(name), value: None, expiry }])
+pub(super) fn change_expiry(name: &[u8], conditions: Vec<Condition>, expiry: Expiry) -> Vec<Operation> {
+    only_if(conditions, [write_expiry(name, expiry)])
+}
+
+/// Like [`change_expiry`], but only for a key that has a date or a lease.
+pub(super) fn replace_expiry(name: &[u8], conditions: Vec<Condition>, expiry: Expiry) -> Vec<Operation> {
+    only_if(conditions, Operation::branch(is_permanent(&canonical(name)), Vec::new(), vec![write_expiry(name, expiry)]))
+}
+
+/// Returns the conditions that a key exists, and has neither a date nor a lease.
+fn is_permanent(canonical: &[u8]) -> Vec<Condition> {
+    let fields = [Field::Expiry(Expiry::Never), Field::Lease(LeaseId(0))];
+    fields.map(|field| Condition::new(canonical, Comparison::Equal, field)).into()
+}
+
+fn write_expiry(name: &[u8], expiry: Expiry) -> Operation {
+    Operation::Write { key: Key::of_bytes(name), value: None, expiry }
 }
 
 impl TimeFormat {
@@ -102,8 +114,7 @@ impl TimeFormat {
         Ok(if self.is_date() { Expiry::At(time) } else { Expiry::After(time) })
     }
 
-    /// Returns the expiry of a key in this format, rounded to the nearest unit. Returns -1 for a key without an expiry
-    /// of its own.
+    /// Returns the expiry of a key in this format, rounded to the nearest unit. Returns -1 for a key without a date.
     pub(super) fn show(self, lifetime: Lifetime, status: &StoreStatus) -> i64 {
         let Lifetime::Until(date) = lifetime else { return -1 };
         let time = millis(if self.is_date() { date } else { date.saturating_sub(status.unix) });

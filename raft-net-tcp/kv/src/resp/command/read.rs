@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use raft_kv::store::{KvQuery, QUERIES_MAX, QueryReply, Value};
+use raft_kv::store::{KvQuery, LeaseId, QUERIES_MAX, QueryReply, Value};
 
 use super::expiry::TimeFormat;
 use super::lcs::LcsOptions;
@@ -90,6 +90,12 @@ impl ReadCommand {
 
     pub(in crate::resp) const fn is_mget(&self) -> bool {
         matches!(self.form, ReadReplyForm::Values)
+    }
+
+    /// Returns the lease of the key, if this is `TTL` or a variant of it and the replies show that the key has one.
+    pub(in crate::resp) fn lease_in(&self, replies: &[QueryReply]) -> Option<LeaseId> {
+        let (ReadReplyForm::Expiry(_), [QueryReply::Range(page), _]) = (&self.form, replies) else { return None };
+        page.records.first()?.meta.lifetime.lease()
     }
 
     /// Returns the pattern, if this is `KEYS`.

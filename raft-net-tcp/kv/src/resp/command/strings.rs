@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use raft_kv::store::{Comparison, Condition, Edit, Expiry, Field, Key, KvQuery, Operation, Value};
 
-use super::expiry::{TimeFormat, change_expiry, has_expiry};
+use super::expiry::{TimeFormat, change_expiry, replace_expiry};
 use super::keys::written;
 use super::read::{ReadReplyForm, read};
 use super::write::{WriteReplyForm, only_if, write};
@@ -89,16 +89,16 @@ pub(in crate::resp) fn getdel(call: &Call<'_>) -> Translation {
 /// `GETEX key [EX time | PX time | EXAT date | PXAT date | PERSIST]`: returns the value, and changes its expiry.
 pub(in crate::resp) fn getex(call: &Call<'_>) -> Translation {
     let name = call.word(1);
-    let key = canonical(call.word(1));
-    let (condition, expiry) = match SetOptions::parse(call.words_from(2), false)?.expiry(call) {
+    let exists = vec![Condition::exists(&canonical(name), true)];
+    let operations = match SetOptions::parse(call.words_from(2), false)?.expiry(call) {
         Ok(None) => return get(call),
         // A key that has no expiry is not written, so a `WATCH` of it is not disturbed.
-        Ok(Some(Expiry::Never)) => (has_expiry(&key), Expiry::Never),
-        Ok(Some(expiry)) => (Condition::exists(&key, true), expiry),
+        Ok(Some(Expiry::Never)) => replace_expiry(name, exists, Expiry::Never),
+        Ok(Some(expiry)) => change_expiry(name, exists, expiry),
         // Redis reports an invalid time only if the key exists, so that must be read first.
         Err(error) => return read(ReadReplyForm::ErrorOrNull(error), [written(name)]),
     };
-    with_old_value(name, change_expiry(name, [condition], expiry))
+    with_old_value(name, operations)
 }
 
 pub(in crate::resp) fn mset(call: &Call<'_>) -> Translation {

@@ -29,7 +29,7 @@ pub(super) enum WriteReplyForm {
     Ok,
     /// `SET` with `NX` or `XX`.
     OkOrNull,
-    /// 1 if the condition of the first operation holds, else 0.
+    /// 0 if the conditions have skipped the last operation, else 1.
     Flag,
     /// The value that the first operation reads.
     OldValue,
@@ -102,9 +102,8 @@ impl WriteCommand {
             (Form::OkOrNull, [Checked { .. }, ..]) => out.null(),
             (Form::Rename | Form::RenameIfMissing, [Checked { holds: false }, ..]) => out.error("ERR no such key"),
             // `RENAMENX` has two branches: the outer one checks the source, and the inner one the target.
-            (Form::Flag, [Checked { holds }, ..]) | (Form::RenameIfMissing, [_, Checked { holds }, ..]) => {
-                out.integer(u8::from(*holds))
-            }
+            (Form::RenameIfMissing, [_, Checked { holds }, ..]) => out.integer(u8::from(*holds)),
+            (Form::Flag, [.., last]) => out.integer(u8::from(*last != OperationOutcome::Skipped)),
             (Form::OldValue, [Read { reply, .. }, ..]) | (Form::NewValue, [Edited { .. }, Read { reply, .. }]) => {
                 value_or_null(reply, out);
             }

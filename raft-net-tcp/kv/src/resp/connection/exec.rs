@@ -168,7 +168,7 @@ impl RedisConnection {
         match command {
             RedisCommand::Write(write) => write.reply(&outcomes, &mut self.replies),
             RedisCommand::Read(read) => {
-                read.reply(&query_replies(outcomes), &self.cursors, &mut self.replies);
+                self.append_reply(&read, &query_replies(outcomes)).await;
                 if read.is_slow() {
                     yield_now().await;
                 }

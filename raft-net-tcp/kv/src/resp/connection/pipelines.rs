@@ -86,7 +86,7 @@ impl RedisConnection {
                         Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone(), &mut names)).await;
                     self.reply_with_array(read, count, names, start);
                 } else {
-                    self.reply_to_read(read, own, duration);
+                    self.reply_to_read(read, own, duration).await;
                 }
                 if read.is_slow() {
                     yield_now().await;
@@ -104,10 +104,20 @@ impl RedisConnection {
     }
 
     /// Appends the reply to a command whose queries were all answered, and logs it.
-    pub(super) fn reply_to_read(&mut self, read: &ReadCommand, replies: &[QueryReply], duration: Duration) {
+    pub(super) async fn reply_to_read(&mut self, read: &ReadCommand, replies: &[QueryReply], duration: Duration) {
         let before = self.replies.unwritten().len();
-        read.reply(replies, &self.cursors, &mut self.replies);
+        self.append_reply(read, replies).await;
         self.log_read(&read.queries, self.replies.unwritten().len() - before, duration, None);
+    }
+
+    /// Like [`reply_to_read`](Self::reply_to_read), without the log.
+    pub(super) async fn append_reply(&mut self, read: &ReadCommand, replies: &[QueryReply]) {
+        let Some(lease) = read.lease_in(replies) else { return read.reply(replies, &self.cursors, &mut self.replies) };
+        // This is rare. The box keeps the state of another read out of the task of every connection.
+        match Box::pin(self.store.resolve_lease(lease, replies)).await {
+            Ok(replies) => read.reply(&replies, &self.cursors, &mut self.replies),
+            Err(error) => self.replies.error(&error_reply(&error)),
+        }
     }
 
     /// Returns `first` and the reads that directly follow it, as many as fit into one request.

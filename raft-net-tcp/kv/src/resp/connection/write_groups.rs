@@ -134,7 +134,7 @@ impl RedisConnection {
             write.reply(rest.split_off(..write.operations.len()).unwrap_or_default(), &mut self.replies);
             for read in reads {
                 let own = rest.split_off(..read.queries.len()).unwrap_or_default();
-                self.reply_to_read(read, &query_replies(own.iter().cloned()), duration);
+                self.reply_to_read(read, &query_replies(own.iter().cloned()), duration).await;
             }
         }
         last.reply(rest, &mut self.replies);
