@@ -327,3 +327,18 @@ async fn k3_a_server_that_cannot_apply_ends_its_streams_and_fails_its_calls() {
     etcd.range(RangeRequest { serializable: true, ..prefix("k") }).await;
     etcd.0.call::<()>(STATUS, &()).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_watch_from_a_negative_revision_is_refused_as_compacted() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", "old").await;
+    let mut call = etcd.0.open(WATCH).await.unwrap();
+    for revision in [-1, -2, i64::MIN] {
+        call.send(&WatchRequest { create_request: Some(watch_of("k", revision)), ..Default::default() }).unwrap();
+        let response = next_response(&mut call).await;
+        assert_eq!((response.watch_id, response.created, response.canceled), (-1, true, true));
+        assert_eq!(response.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
+    }
+    assert_eq!(create_watch(&mut call, watch_of("k", 0)).await, 0);
+}

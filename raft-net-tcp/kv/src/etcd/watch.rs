@@ -142,6 +142,10 @@ impl<'a> WatchStream<'a> {
 
     /// Starts a watch and confirms it to the client, or refuses it.
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
+        if request.start_revision < 0 {
+            return self.refuse(error::of_store(StoreError::Compacted { oldest: 0 }).message().into()).await;
+        }
+
         // etcd has no empty key. In a watch, it stands for the smallest key.
         let first_key: &[u8] = if request.key.is_empty() { &[0] } else { &request.key };
         let keys = key_range(first_key, &request.range_end);
