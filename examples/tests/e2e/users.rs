@@ -96,3 +96,15 @@ fn a_name_with_control_characters_is_printed_as_a_literal_that_commands_accept()
     let exported = run_program(program("chain").arg("show").arg(cluster.server_dir(1)), "").prints("intruder").stdout;
     assert!(!exported.contains(['\r', '\x1b', '\u{9b}']) && !exported.contains("\nbob"), "{exported:?}");
 }
+
+#[test]
+fn a_password_has_at_most_72_bytes() {
+    let cluster = Cluster::start(1);
+    let longest = "é".repeat(36);
+    for verb in ["add", "password"] {
+        cluster.script(1, &[], &format!("user {verb} root '{longest}x'\n")).code(2).prints("the limit is 72 bytes");
+    }
+    cluster.script(1, &[], &format!("user add root '{longest}'\nuser grant root root\nauth enable\n")).code(0);
+    cluster.script(1, &[], &format!("auth login root '{longest}'\n")).code(0);
+    cluster.script(1, &[], &format!("auth login root '{longest}x'\n")).prints("the password is wrong");
+}

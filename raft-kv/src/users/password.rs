@@ -21,13 +21,14 @@ use sha2::{Digest as _, Sha256};
 
 use super::NAME_BYTES_MAX;
 
-/// The stored form of a password. As in etcd, only the first 72 bytes of a password count.
+/// The stored form of a password.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash {
     /// The cost of bcrypt: the binary logarithm of its number of rounds.
     cost: u32,
     salt: [u8; 16],
     /// Random bytes that go into the secret, so that a bcrypt hash that was imported from etcd does not determine it.
+    /// The complement of the salt marks a password that has at most [`BYTES_MAX`](Self::BYTES_MAX).
     nonce: [u8; 16],
     /// The first 128 bits of the SHA-256 hash of the secret.
     pub(super) verifier: u128,
@@ -37,18 +38,25 @@ impl PasswordHash {
     /// The usual cost, as in etcd: about 60 ms.
     pub const COST: u32 = 10;
 
+    /// The maximum length of a new password. bcrypt ignores any further bytes.
+    pub const BYTES_MAX: usize = 72;
+
     /// A hash for logins of unknown users. It matches no password, but takes as long to check as a usual one. So the
     /// time of a failed login does not reveal whether the user exists.
     #[doc(hidden)]
     pub const UNKNOWN: Self = Self { cost: Self::COST, salt: [0; 16], nonce: [0; 16], verifier: 0 };
 
-    /// Hashes a password with `salt`, which must be new and random. This is slow. Returns `None` unless the cost is
-    /// between 4 and 31.
+    /// Hashes a password with `salt`, which must be new and random. This is slow. Returns `None` if the password has
+    /// more than [`BYTES_MAX`](Self::BYTES_MAX), or unless the cost is between 4 and 31. Treat that as an error: in a
+    /// [`UserChange`](super::UserChange), `None` means that the user can't log in with any password.
     #[must_use]
     pub fn new(password: &[u8], cost: u32, salt: [u8; 16]) -> Option<Self> {
+        if password.len() > Self::BYTES_MAX {
+            return None;
+        }
         let parts = bcrypt::hash_with_salt(password, cost, salt).ok()?;
-        // This bcrypt hash is stored nowhere, so the salt can also serve as the nonce.
-        Self::from_parts(&parts, salt)
+        // This bcrypt hash is stored nowhere, so the nonce can be derived from the salt.
+        Self::from_parts(&parts, complement(salt))
     }
 
     /// Converts a hash such as `$2a$10$...`, which etcd stores. Returns `None` if it is malformed. `nonce` must be
@@ -66,7 +74,10 @@ impl PasswordHash {
     pub fn log_in(&self, user: &str, password: &[u8]) -> Option<String> {
         let parts = bcrypt::hash_with_salt(password, self.cost, self.salt).ok()?;
         let secret = secret(&parts, self.nonce)?;
-        if verifier(secret.as_bytes())? != self.verifier {
+        // A hash without the mark was imported, or stored by an earlier release. Its password may really be longer, and
+        // that user must still be able to log in.
+        let is_too_long = password.len() > Self::BYTES_MAX && self.nonce == complement(self.salt);
+        if is_too_long || verifier(secret.as_bytes())? != self.verifier {
             return None;
         }
         Some(secret + &base16ct::lower::encode_string(user.as_bytes()))
@@ -105,6 +116,11 @@ fn secret(parts: &HashParts, nonce: [u8; 16]) -> Option<String> {
     Some(base16ct::lower::encode_string(secret.get(..SECRET_BYTES / 2)?))
 }
 
+/// Inverts all bits of a salt.
+fn complement(salt: [u8; 16]) -> [u8; 16] {
+    salt.map(|byte| !byte)
+}
+
 /// Returns the first 128 bits of the SHA-256 hash of a secret.
 fn verifier(secret: &[u8]) -> Option<u128> {
     Sha256::digest(secret).first_chunk().copied().map(u128::from_le_bytes)
@@ -133,6 +149,26 @@ mod tests {
     fn n11_a_hash_of_another_program_does_not_determine_the_token() {
         let token = |nonce| PasswordHash::from_bcrypt(FOREIGN, [nonce; 16]).unwrap().log_in("root", b"U*U").unwrap();
         assert_ne!(token(1), token(2));
+    }
+
+    #[test]
+    fn the_longest_password_is_not_accepted_with_another_end() {
+        let longer = [b'x'; PasswordHash::BYTES_MAX + 1];
+        assert_eq!(PasswordHash::new(&longer, 4, [1; 16]), None);
+        let hash = PasswordHash::new(&longer[1..], 4, [1; 16]).unwrap();
+        assert!(hash.log_in("ada", &longer[1..]).is_some());
+        assert_eq!(hash.log_in("ada", &longer), None);
+    }
+
+    #[test]
+    fn a_longer_password_that_is_stored_already_still_logs_in() {
+        let password = [b'x'; 100];
+        let parts = bcrypt::hash_with_salt(password, 4, [1; 16]).unwrap();
+        let imported = PasswordHash::from_bcrypt(parts.to_string().as_bytes(), [2; 16]);
+        // The data of earlier releases has the salt as the nonce.
+        for hash in [imported, PasswordHash::from_parts(&parts, [1; 16])] {
+            assert!(hash.unwrap().log_in("ada", &password).is_some());
+        }
     }
 
     const FOREIGN: &[u8] = b"$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";

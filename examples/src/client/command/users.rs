@@ -93,6 +93,9 @@ fn password(arguments: &mut Arguments<'_>) -> Result<PasswordHash, UsageError> {
     if password.is_empty() {
         return Err(arguments.error_with("the password must not be empty"));
     }
+    if password.len() > PasswordHash::BYTES_MAX {
+        return Err(arguments.error_with("the password is too long: the limit is 72 bytes"));
+    }
     PasswordHash::new(password.as_bytes(), PasswordHash::COST, rand::random()).ok_or_else(|| arguments.error())
 }
 

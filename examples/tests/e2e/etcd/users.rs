@@ -39,6 +39,18 @@ const BAD_TOKEN: &str = "etcdserver: invalid auth token";
 const DENIED: &str = "etcdserver: permission denied";
 
 #[tokio::test]
+async fn a_password_above_72_bytes_is_refused_as_in_etcd() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    let add = |bytes| UserAddRequest { name: "ann".into(), password: "x".repeat(bytes), ..Default::default() };
+    let change = UserPasswordRequest { name: "ann".into(), password: "x".repeat(73), ..Default::default() };
+    let refusal = "Unknown: bcrypt: password length exceeds 72 bytes";
+    assert_eq!(failure(etcd.0.call::<()>(auth("UserAdd"), &add(73)).await), refusal);
+    etcd.0.call::<()>(auth("UserAdd"), &add(72)).await.unwrap();
+    assert_eq!(failure(etcd.0.call::<()>(auth("UserChangePassword"), &change).await), refusal);
+}
+
+#[tokio::test]
 async fn no_etcd_call_reads_or_changes_a_key_without_permission() {
     let cluster = start(1).await;
     let root = log_in(&cluster, 1, "root").await;

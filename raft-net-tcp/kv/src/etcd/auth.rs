@@ -121,6 +121,10 @@ impl Handler {
     /// Returns the hash to store for a new password. The client sends either the `password`, or `hashed`, a bcrypt hash
     /// in base64. If both are empty, the result is `None`, and the user cannot log in.
     async fn new_password(&self, password: &str, hashed: &str) -> Result<Option<PasswordHash>, Status> {
+        if password.len() > PasswordHash::BYTES_MAX {
+            // This is the error of etcd, which passes on that of its library.
+            return Err(Status::unknown("bcrypt: password length exceeds 72 bytes"));
+        }
         if !password.is_empty() {
             return Ok(Some(self.store.hash_password(password.as_bytes()).await?));
         }

@@ -87,6 +87,8 @@ impl LocalStore {
             let token = hashes.check(&users, &name, &password);
             if token.is_none() {
                 span.in_scope(|| log.failed_login(&name, users.password(&name).is_some()));
+            } else if password.len() > PasswordHash::BYTES_MAX {
+                span.in_scope(|| log.long_password(&name));
             }
             token
         });
@@ -107,7 +109,7 @@ impl LocalStore {
         }
     }
 
-    /// Hashes a new password, if the caller may change users.
+    /// Hashes a new password of at most [`PasswordHash::BYTES_MAX`], if the caller may change users.
     #[cfg(feature = "etcd")]
     pub(crate) async fn hash_password(&self, password: &[u8]) -> Result<PasswordHash, LocalError> {
         self.authorize(raft_kv::internals::Right::Root, Consistency::Local).await?;

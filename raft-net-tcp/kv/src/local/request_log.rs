@@ -33,6 +33,7 @@ struct Limits {
     deletes: LogLimit,
     denied: LogLimit,
     logins: LogLimit,
+    long_passwords: LogLimit,
     backups: LogLimit,
 }
 
@@ -178,6 +179,7 @@ impl RequestLog {
             deletes: LogLimit::new("large deletes"),
             denied: LogLimit::new("denied requests"),
             logins: LogLimit::new("failed logins"),
+            long_passwords: LogLimit::new("logins with long passwords"),
             backups: LogLimit::new("backups"),
         };
         Self { client: "this server".into(), limits: limits.into() }
@@ -187,6 +189,13 @@ impl RequestLog {
         // An unknown name may be a password that was typed into the wrong field.
         let user = if is_known { format!("user {name:?}") } else { "an unknown user".into() };
         self.limits.logins.warn(format_args!("a login of {user} from {} has failed", self.client));
+    }
+
+    /// Logs a login with a password that is too long to be set now. Its hash doesn't show that, so only a login does.
+    pub(super) fn long_password(&self, name: &str) {
+        self.limits.long_passwords.warn(format_args!(
+            "only the first 72 bytes of the password of user {name:?} are checked: set a password of at most that length"
+        ));
     }
 }
 
