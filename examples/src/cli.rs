@@ -49,7 +49,7 @@ impl Program {
             Some(first) if first == watchdog::ARGUMENT => watchdog::main(std::env::args().skip(2)),
             Some(first) if first == watchdog::LAUNCH => watchdog::launch(std::env::args().skip(2)),
             Some(first) if first == processes::SERVE => processes::serve(std::env::args().skip(2)),
-            _ => self.run_subcommand().unwrap_or_else(|error| error.exit()),
+            _ => self.run_subcommand().unwrap_or_else(|error| without_private_key(error).exit()),
         };
         exit_code(code)
     }
@@ -148,6 +148,15 @@ fn explain(error: clap::Error) -> clap::Error {
         _ => return error,
     };
     clap::Error::raw(error.kind(), message)
+}
+
+/// Replaces an error that repeats a private key. On the command line, its leading hyphens make it an unknown option.
+fn without_private_key(error: clap::Error) -> clap::Error {
+    if !error.to_string().contains("PRIVATE KEY") {
+        return error;
+    }
+    let message = "an option contains a private key, which is not shown: give the path of a file, not its contents\n";
+    clap::Error::raw(ErrorKind::InvalidValue, message)
 }
 
 /// Returns the advice for an option that the subcommand lacks, but etcd or `etcdctl` has.

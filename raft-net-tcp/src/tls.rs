@@ -49,7 +49,7 @@ mod verifier;
 mod version_one;
 
 #[cfg(feature = "tls")]
-pub use {certificate::Tls, port::PortTls};
+pub use {certificate::Tls, pem::check_tls_path, port::PortTls};
 
 /// A certificate. It needs the feature `tls`.
 #[cfg(not(feature = "tls"))]

@@ -4,14 +4,15 @@
 
 use std::any::TypeId;
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser as _};
+use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _};
+use raft_net_tcp::internals::check_tls_path;
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
@@ -20,6 +21,10 @@ use super::{etcd_options, innermost};
 use crate::common::terminal::print_line;
 use crate::common::values;
 use crate::server::ServerArgs;
+
+/// Parses the path of a certificate or a key. clap's own errors repeat the value, which may be the key itself.
+#[derive(Clone)]
+struct TlsPathParser;
 
 /// Lets all options come from the environment.
 pub(super) fn with_server_variables(server: Command) -> Command {
@@ -39,6 +44,7 @@ pub(super) fn with_client_variables(client: Command) -> Command {
 /// Checks every path in a command and its subcommands, and lets every flag take values such as `True`, `yes` or `1`.
 pub(super) fn with_value_parsers(command: Command) -> Command {
     command.mut_subcommands(with_value_parsers).mut_args(|arg| match arg.get_value_parser().type_id() {
+        id if id == TypeId::of::<PathBuf>() && is_for_tls(&arg) => arg.value_parser(TlsPathParser),
         id if id == TypeId::of::<PathBuf>() => arg.value_parser(PathBufValueParser::new().try_map(values::path)),
         id if id == TypeId::of::<bool>() => arg.value_parser(BoolishValueParser::new()),
         _ => arg,
@@ -78,6 +84,21 @@ pub(super) fn print(root: &Command, matches: &ArgMatches) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+impl TypedValueParser for TlsPathParser {
+    type Value = PathBuf;
+
+    fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<PathBuf, clap::Error> {
+        let option = arg.and_then(Arg::get_long).unwrap_or_default();
+        check_tls_path(value.as_ref())
+            .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("--{option}: {error}\n")))?;
+        PathBufValueParser::new().try_map(values::path).parse_ref(command, arg, value)
+    }
+}
+
+fn is_for_tls(arg: &Arg) -> bool {
+    arg.get_id().as_str().contains("tls")
+}
+
 fn with_variable(arg: Arg) -> Arg {
     let variable = format!("RAFT_{}", arg.get_id().as_str().to_uppercase());
     // For a Service named `raft-etcd`, Kubernetes sets `RAFT_ETCD_PORT` to a URL.
@@ -95,7 +116,7 @@ fn names_local_cluster(matches: &ArgMatches) -> bool {
 fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
     let source = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     // Unlike a `Table`, this takes a server id from 2⁶³ up.
-    let settings = DeTable::parse(&source).map_err(|error| error.to_string())?.into_inner();
+    let settings = DeTable::parse(&source).map_err(|error| syntax_error(&source, &error))?.into_inner();
     let server = ServerArgs::command();
     let mut ids = BTreeSet::new();
     for (name, value) in settings {
@@ -123,9 +144,19 @@ fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
             DeValue::Array(values) => values.iter().map(|value| text(value.get_ref())).collect(),
             value => vec![text(&value)],
         };
-        command = command.mut_arg(id, |arg| arg.required(false).default_values(values).hide_default_value(false));
+        command = command.mut_arg(id, |arg| {
+            // The help would show a key that stands in place of its path.
+            let is_hidden = is_for_tls(&arg);
+            arg.required(false).default_values(values).hide_default_value(is_hidden)
+        });
     }
     Ok(command)
+}
+
+/// Describes an error in a file without quoting its line, which may contain a key.
+fn syntax_error(source: &str, error: &toml::de::Error) -> String {
+    let Some(before) = error.span().and_then(|span| source.get(..span.start)) else { return error.message().into() };
+    format!("line {}: {}", before.split('\n').count(), error.message())
 }
 
 /// Returns a value as it would be typed on the command line.

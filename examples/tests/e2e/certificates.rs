@@ -251,3 +251,35 @@ fn the_certificates_of_servers_get_further_hosts_but_no_further_owner() {
         }
     }
 }
+
+#[test]
+fn no_output_repeats_a_key_that_stands_in_place_of_its_path() {
+    let cluster = Cluster::new(1);
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("raft.toml");
+    let key = KeyPair::generate().unwrap().serialize_pem();
+    let body: Vec<_> = key.lines().filter(|line| !line.starts_with('-')).collect();
+    let run = |command: &mut Command, cause: &str| {
+        let output = run_program(command, "").code(2).logs(cause);
+        let text = output.stdout + &output.stderr;
+        assert!(body.iter().all(|line| !text.contains(&line[..16])), "{text}");
+    };
+    let server = || cluster.server_command(1);
+
+    for value in [key.clone(), key.replace('\n', " "), body.concat(), format!("'{}'", body.join("\n"))] {
+        for option in ["tls", "tls-key", "tls-ca", "client-tls", "client-tls-key", "client-tls-ca"] {
+            let variable = format!("RAFT_{}", option.replace('-', "_").to_uppercase());
+            run(server().env(variable, &value).arg("--print-config"), "not its contents");
+            run(server().arg(format!("--{option}")).arg(&value), "not its contents");
+            fs::write(&config, format!("{option} = {value:?}")).unwrap();
+            run(server().arg("--config").arg(&config), "not its contents");
+        }
+        let help = run_program(server().arg("--config").arg(&config).arg("--help"), "").code(0);
+        assert!(!help.stdout.contains(&body[0][..16]));
+        run(cluster.client_command(1).env("RAFT_TLS_KEY", &value).arg("status"), "not its contents");
+        run(cluster.client_command(1).arg("--tls-key").arg(&value).arg("status"), "");
+
+        fs::write(&config, format!("servers = 1\ntls-key = \"{}", value.replace('\n', " "))).unwrap();
+        run(server().arg("--config").arg(&config), "raft.toml: line 2: ");
+    }
+}

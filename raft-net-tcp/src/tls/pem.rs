@@ -54,6 +54,11 @@ pub(super) struct KeyMaterial {
 
 impl PemFiles {
     pub(super) fn read(certificate: &Path, key: &Path, authority: Option<&Path>) -> Result<Self, TcpError> {
+        for (role, path) in [("certificate", Some(certificate)), ("key", Some(key)), ("CA", authority)] {
+            if let Some(path) = path {
+                check_tls_path(path).map_err(invalid(Path::new(&format!("<the {role}'s path>"))))?;
+            }
+        }
         Ok(Self {
             certificate: PemFile::read(certificate)?,
             key: PemFile::read(key)?,
@@ -132,7 +137,7 @@ impl PemFile {
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, TcpError> {
         PrivateKeyDer::from_pem_slice(self.text()?.as_bytes()).map_err(|error| match error {
             PemError::NoItemsFound => invalid(&self.path)("the file has no unencrypted private key in PEM format"),
-            error => invalid(&self.path)(error),
+            _ => invalid(&self.path)(MALFORMED),
         })
     }
 
@@ -140,7 +145,7 @@ impl PemFile {
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TcpError> {
         let all: Vec<_> = CertificateDer::pem_slice_iter(self.text()?.as_bytes())
             .collect::<Result<_, _>>()
-            .map_err(invalid(&self.path))?;
+            .map_err(|_| invalid(&self.path)(MALFORMED))?;
         if all.is_empty() { Err(invalid(&self.path)("the file has no certificate in PEM format")) } else { Ok(all) }
     }
 }
@@ -172,6 +177,21 @@ impl KeyMaterial {
     }
 }
 
+/// Refuses a path that may be the contents of a key file instead of its name, because errors repeat their path.
+///
+/// The contents may also be in base64 or in hexadecimal. These have no dot, so they don't end with an extension.
+pub fn check_tls_path(path: &Path) -> Result<(), &'static str> {
+    let text = path.to_string_lossy();
+    let may_be_encoded_key = text.len() >= ENCODED_KEY_BYTES_MIN && path.extension().is_none();
+    if (text.contains("PRIVATE KEY") || may_be_encoded_key) && !path.exists() {
+        return Err(
+            "there is no such file. The value is not shown, because it may be a private key: give the path of a \
+                    file, not its contents",
+        );
+    }
+    Ok(())
+}
+
 /// Returns the cryptography for all connections.
 #[allow(deprecated, reason = "`ring` has no post-quantum key exchange: see docs/store/tls.md")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
@@ -195,11 +215,22 @@ pub(super) fn validity_error(certificate: &CertificateDer<'_>, time: UnixTime) -
 /// not include this memory, so it is only the size of one full TLS record.
 pub(super) const BUFFER_BYTES_MAX: Option<usize> = Some(16 << 10);
 
+/// Replaces the errors of the PEM decoder, which quote the file. A certificate's file may contain the key as well.
+const MALFORMED: &str = "the file is not valid PEM: check that it is complete and has kept its line breaks, with each \
+                         BEGIN and END marker on a line of its own";
+
+/// The length of the smallest key, which has 256 bits, in base64.
+const ENCODED_KEY_BYTES_MIN: usize = 43;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const SECTION: &str = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+
+    /// It has the form of a key, but arbitrary bytes.
+    const KEY: &str = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAAAAAAAA/AAAAAAAAAAAAAAAAAAA\n\
+                       -----END PRIVATE KEY-----\n";
 
     fn file(bytes: impl Into<Vec<u8>>) -> PemFile {
         PemFile { path: "ca.pem".into(), bytes: bytes.into(), is_regular: true }
@@ -212,6 +243,32 @@ mod tests {
             assert_eq!(file(text.repeat(2)).certificates().unwrap(), [vec![1, 2, 3].into(), vec![1, 2, 3].into()]);
             let key = file(text.replace("CERTIFICATE", "PRIVATE KEY")).private_key().unwrap();
             assert_eq!(key.secret_der(), [1, 2, 3]);
+        }
+    }
+
+    #[test]
+    fn an_error_repeats_no_part_of_a_malformed_key() {
+        for text in [KEY.replace('\n', " "), KEY.replace('\n', "\\n"), KEY.replace('\n', ""), KEY.replace('Q', "?")] {
+            for error in [file(text.clone()).private_key().unwrap_err(), file(text).certificates().unwrap_err()] {
+                assert_eq!(error.to_string(), format!("ca.pem: {MALFORMED}"));
+            }
+        }
+    }
+
+    #[test]
+    fn an_error_does_not_repeat_a_key_in_place_of_a_path() {
+        let error = |certificate: &str, key: &str, authority: &str| {
+            let error = PemFiles::read(certificate.as_ref(), key.as_ref(), Some(authority.as_ref())).err().unwrap();
+            format!("{error} {error:?}")
+        };
+        let body = KEY.lines().nth(1).unwrap();
+        for text in [KEY, &KEY.replace('\n', " "), &format!("{KEY}from a.example"), body, &body.repeat(99)] {
+            for error in [error(text, "a.key", "a.pem"), error("a.pem", text, "a.pem"), error("a.pem", "a.key", text)] {
+                assert!(error.contains("not its contents") && !error.contains("MC4C"), "{error}");
+            }
+        }
+        for path in ["missing", "/a/missing/file/whose/path/is/as/long/as/a/private/key/tls.crt"] {
+            assert!(error(path, "a.key", "a.pem").starts_with(path));
         }
     }
 

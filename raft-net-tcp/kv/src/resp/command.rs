@@ -231,6 +231,7 @@ mod tests {
         ] {
             assert_eq!(error(line), expected, "{line}");
         }
+        assert!(!error("ACL SETUSER ada >secret").contains("secret"));
         assert!(error("scan 7").starts_with("ERR unknown cursor"));
         assert!(error(&format!("del {}", "k ".repeat(4097).trim())).starts_with("ERR the command is too large"));
         assert!(error(&format!("incr {}", "k".repeat(64 << 10))).starts_with("ERR the key is too large"));

@@ -132,7 +132,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 ];
 
 /// Each missing feature of Redis, with the names of its commands.
-const UNSUPPORTED: [(&str, &str); 11] = [
+const UNSUPPORTED: [(&str, &str); 12] = [
     (
         "lists",
         "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim \
@@ -166,4 +166,6 @@ const UNSUPPORTED: [(&str, &str); 11] = [
         "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
     ),
     ("internal encodings: use GET and SET", "dump migrate object restore"),
+    // The error for an unknown command would quote the arguments of these, which may be passwords.
+    ("access lists or sentinels: manage users with `raftkv client`", "acl sentinel"),
 ];
