@@ -44,6 +44,22 @@ async fn d16_a_snapshot_that_was_saved_under_writes_and_compactions_is_restored(
 }
 
 #[tokio::test]
+async fn d16_a_server_without_a_leader_sends_no_snapshot() {
+    let mut cluster = EtcdCluster::start(2, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", "v").await;
+    cluster.servers.kill(2);
+    let serializable = RangeRequest { serializable: true, ..prefix("k") };
+    in_time(async { while etcd.0.call::<()>(RANGE, &prefix("k")).await.is_ok() {} }).await;
+    assert_eq!(etcd.range(serializable).await.kvs.len(), 1);
+
+    let mut call = etcd.0.open(BACKUP).await.unwrap();
+    call.send(&()).unwrap();
+    let error = failure(in_time(call.next::<SnapshotResponse>()).await);
+    assert!(error.starts_with("FailedPrecondition: ") && error.contains("`raftkv client backup`"), "{error}");
+}
+
+#[tokio::test]
 async fn a_snapshot_has_no_overwritten_value() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::backup::file::{StreamEncoder, has_known_chain};
+use crate::backup::file::{EndMark, StreamEncoder, has_known_chain};
 use crate::backup::info::BackupInfo;
-use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, find_end, on_thread, save};
+use crate::backup::{BackupError, BackupSource, SNAPSHOT_PAUSE, copy_state, on_thread, save};
 use crate::error::{Error, Rejection};
 use crate::handle::raft::Raft;
 use crate::inbox::Inbox;
@@ -54,7 +54,7 @@ impl Inbox {
     /// bytes. Returns their SHA-256, with which the file must end.
     ///
     /// # Errors
-    /// The leader doesn't respond in time, or the receiver pauses for too long. The limit is a minute if the state
+    /// No leader confirms the backup in time, or the receiver pauses for too long. The limit is a minute if the state
     /// machine provides [a fresh state](raft_core::StateMachine::backup), and 16 election timeouts otherwise.
     #[doc(hidden)]
     pub async fn stream_backup(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
@@ -71,7 +71,9 @@ impl LocalSource {
     /// Sends a whole backup to `parts`, and returns its checksum.
     async fn stream(mut self, parts: mpsc::Sender<Vec<u8>>) -> Result<Digest, BackupError> {
         let send = async |part| parts.send(part).await.map_err(|_| BackupError::Io(io::ErrorKind::BrokenPipe.into()));
-        let end = find_end(&mut self).await?;
+        // The receiver couldn't tell that a backup may be old, so the leader must confirm this one.
+        let (last, hash) = self.begin().await?;
+        let end = EndMark { group: self.group(), last, hash, may_be_old: false };
 
         // A new snapshot would replace the one that is being copied, and a stream cannot start again. So wait until the
         // snapshot in progress is complete.

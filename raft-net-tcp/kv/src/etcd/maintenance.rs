@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use raft_kv::internals::Right;
-use raft_net_tcp::{Error, Rejection};
+use raft_net_tcp::{BackupError, Error, Rejection};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
@@ -31,12 +31,11 @@ impl Handler {
 
         // A thread reads the backup, at most one queued part ahead of the client.
         let (sender, mut parts) = mpsc::channel(1);
-        let read =
-            self.server().store.inbox.stream_backup(sender).map_err(|error| Status::unavailable(error.to_string()));
+        let read = self.server().store.inbox.stream_backup(sender).map_err(backup_failed);
         let send = async {
             let mut next = parts.recv().await;
             // The role is checked again after the first part: the local state now has all that the backup has. So no
-            // backup passes a revocation, and none needs a leader.
+            // backup passes a revocation.
             self.store.authorize(Right::Root, Consistency::Local).await?;
             output.begin_stream()?;
             while let Some(mut part) = next.map(Bytes::from) {
@@ -137,6 +136,18 @@ impl Handler {
             Ok(()) => SERVING,
             Err(_) => NOT_SERVING,
         }
+    }
+}
+
+/// Translates the error of a backup.
+fn backup_failed(error: BackupError) -> Status {
+    match error {
+        // After Unavailable, `etcdctl` would retry until there is a leader again, without showing the message.
+        BackupError::Request(_) => Status::failed_precondition(format!(
+            "this server cannot confirm that a backup would have all acknowledged writes ({error}). Try another \
+             server. If the cluster has no leader, `raftkv client backup` saves the data that is left"
+        )),
+        _ => Status::unavailable(error.to_string()),
     }
 }
 
