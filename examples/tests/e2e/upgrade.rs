@@ -39,7 +39,6 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
         restart(&mut cluster, 1, &old);
 
         (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
-        assert_eq!(session_limit(&cluster, 1), 4096, "the old release could no longer agree");
         cluster.client(1, &["--timeout=60s", "activate", &version]).ok();
         is_done.store(true, Ordering::Relaxed);
         let written = writer.join().unwrap();
@@ -47,7 +46,6 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
         written
     });
     assert!(written > 0);
-    assert_eq!(session_limit(&cluster, 1), 65_536);
     cluster.assert_stored("--timeout=30s", (0..=written).map(|n| (n, n)));
 
     cluster.kill(1);
@@ -141,8 +139,6 @@ fn m10_a_lost_disk_rejoins_while_the_releases_are_mixed_and_a_rollback_keeps_all
         make_leader(&cluster, leader);
 
         replace_disk(&mut cluster, LOST, on_new_disk);
-        // The old release knows no vacant seat, so the member returns as a learner.
-        cluster.server(leader).wait_for_log("the members are 1,2, learners 3");
         // The new disk is needed for a quorum.
         cluster.kill(leader);
         cluster.put_numbers(20, &[]);
@@ -156,74 +152,19 @@ fn m10_a_lost_disk_rejoins_while_the_releases_are_mixed_and_a_rollback_keeps_all
 
 #[test]
 #[ignore = "needs the programs of two releases: run .ci/upgrade"]
-fn m10_the_old_release_reads_a_log_in_which_a_seat_was_vacant() {
+fn servers_of_both_releases_found_a_cluster_together() {
     let [old, new] = releases();
-    let mut cluster = Cluster::new(3);
-    // A cluster that the new release has founded would begin with the new version of the store.
-    cluster.programs = old.clone();
-    cluster.start_all();
-    cluster.put_numbers(10, &[]);
-    (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
-    replace_disk(&mut cluster, 3, &new);
-    assert_eq!(cluster.server(1).log_line_count("learners 3"), 0, "the seat was not vacated");
-    cluster.put_numbers(20, &[]);
-
-    (1..=3).for_each(|id| drop(restart(&mut cluster, id, &old)));
-    assert_each_server_is_dispensable(&mut cluster, 20);
-}
-
-#[test]
-#[ignore = "needs the programs of two releases: run .ci/upgrade"]
-fn a_voter_that_never_ran_under_the_old_release_joins_after_the_upgrade() {
-    let [old, new] = releases();
-    let mut cluster = Cluster::new(3);
-    cluster.programs = old;
-    (1..=2).for_each(|id| cluster.start_server(id));
-    cluster.put_numbers(10, &[]);
-    assert!(!cluster.server_dir(3).exists(), "the old release has recorded a disk for server 3");
-
-    (1..=2).for_each(|id| drop(restart(&mut cluster, id, &new)));
-    cluster.put_numbers(20, &[]);
-    restart(&mut cluster, 3, &new);
-    assert_each_server_is_dispensable(&mut cluster, 20);
-}
-
-#[test]
-#[ignore = "needs the programs of two releases: run .ci/upgrade"]
-fn a_first_start_with_mixed_releases_logs_why_it_waits() {
-    let [old, new] = releases();
-    let mut cluster = Cluster::new(3);
-    cluster.peers = vec![cluster.peers_option(&[1, 2, 3])];
-    for (id, release) in [(3, &old), (1, &new), (2, &new)] {
-        cluster.programs = release.clone();
-        cluster.start_server(id);
+    // Server 1 proposes the first configuration.
+    for releases in [[&old, &new, &new], [&new, &old, &old]] {
+        let mut cluster = Cluster::new(3);
+        // Without a list, a majority would found the cluster without waiting for the third server.
+        cluster.peers = vec![cluster.peers_option(&[1, 2, 3])];
+        for (id, release) in (1..).zip(releases) {
+            cluster.programs = release.clone();
+            cluster.start_server(id);
+        }
+        wait_until("a healthy cluster", || cluster.client(1, &["status"]).status.success());
     }
-    for id in [1, 2] {
-        cluster.server(id).wait_for_log("server 3 runs an older release: use the same release on all servers");
-    }
-
-    cluster.start_server(3);
-    cluster.put_numbers(1, &[]);
-    cluster.converged();
-}
-
-#[test]
-#[ignore = "needs the programs of two releases: run .ci/upgrade"]
-fn a_store_that_is_upgraded_before_its_first_write_can_be_rolled_back_until_its_activation() {
-    let [old, new] = releases();
-    let mut cluster = Cluster::new(3);
-    cluster.programs = old.clone();
-    cluster.start_all();
-    cluster.converged();
-    (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
-    cluster.client(1, &["put", "0", "0"]).ok();
-    assert_eq!(cluster.converged()["version"], 1);
-    assert_eq!(session_limit(&cluster, 1), 4096);
-
-    restart(&mut cluster, 3, &old);
-    restart(&mut cluster, 3, &new);
-    cluster.client(1, &["--timeout=60s", "activate", "2"]).ok();
-    assert_eq!(session_limit(&cluster, 1), 65_536);
 }
 
 #[test]
@@ -260,7 +201,7 @@ fn session_limit(cluster: &Cluster, id: u16) -> u32 {
 }
 
 /// The folders with the programs of the old release and of the new one.
-pub(crate) fn releases() -> [PathBuf; 2] {
+fn releases() -> [PathBuf; 2] {
     ["OLD_PROGRAMS", "NEW_PROGRAMS"].map(|name| std::env::var_os(name).expect("set by .ci/upgrade").into())
 }
 

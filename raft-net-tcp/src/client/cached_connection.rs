@@ -18,7 +18,6 @@ use tokio::time::{Sleep, sleep};
 use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, too_large_response};
 use crate::client::pool::SharedConnection;
 use crate::wire::protocol::{RequestBody, ResponseBody};
-use crate::wire::protocol_28;
 
 /// An open connection of one client, for one request at a time.
 #[derive(Debug)]
@@ -99,15 +98,10 @@ impl CachedConnection {
             let last_progress = now.max(activity.last_sign);
             limit(last_progress, *deadline)
         };
-        if info.version == protocol_28::VERSION
-            && let Some(refusal) = protocol_28::refuse_request(&body)
-        {
-            return Some(refusal);
-        }
         let response = match &mut self.kind {
             ConnectionKind::Exclusive(connection) => {
                 let Some(number) = connection.enqueue(body) else {
-                    return Some(too_large_response(info.frame_bytes_max()));
+                    return Some(too_large_response());
                 };
                 self.timer.wait_until(until, postponed, exchange(connection, number)).await?.ok()
             }

@@ -24,7 +24,6 @@ use crate::tls::{Socket, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 use crate::wire::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
-use crate::wire::protocol_28;
 
 /// A connection to one server, with any number of requests in flight.
 ///
@@ -44,8 +43,6 @@ pub struct ClientConnection {
 pub(super) struct ConnectionInfo {
     /// The id that the server has given in the handshake.
     pub(super) server: NodeId,
-    /// The protocol version from the handshake.
-    pub(super) version: u32,
     /// Measured once, during the handshake.
     pub(super) round_trip: Duration,
     /// Whether the connection leads through another server.
@@ -128,37 +125,23 @@ impl ClientConnection {
         identity: &Identity,
         on_tunnel: impl Fn(),
     ) -> Result<Self, HandshakeError> {
-        let tls = identity.tls.as_ref();
-        let mut outer = Hello { role: Role::Tunnel(server), ..identity.hello(gateway) };
-        let mut inner = identity.hello(Some(server));
-        loop {
-            let tunnel = identity.connect(address, gateway, outer).await?;
-            on_tunnel();
-            inner.process = tunnel.server.0;
-            match handshake::establish(tunnel.socket, address, Some(server), tls, inner).await {
-                // The refusal has closed the tunnel, so open another one with the version that the gateway accepted.
-                Err(error) if protocol_28::is_required(&inner, &error) => {
-                    outer.version = tunnel.version;
-                    inner.version = protocol_28::VERSION;
-                }
-                result => return Ok(Self::new(result?, true)),
-            }
-        }
+        let hello = identity.hello(Some(server));
+        Ok(Self::new(identity.connect_through(address, gateway, server, hello, on_tunnel).await?, true))
     }
 
     fn new(connection: ServerConnection, is_tunnel: bool) -> Self {
-        let ServerConnection { socket, mut frames, server, version, round_trip, .. } = connection;
+        let ServerConnection { socket, mut frames, server, round_trip, .. } = connection;
         // The handshake has allowed only small frames.
         frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let now = Instant::now();
         let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
-        let info = Arc::new(ConnectionInfo { server, version, round_trip, is_tunnel, activity });
+        let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });
         Self { socket, frames, requests: RequestBuffer::default(), sent: 0, info }
     }
 
     /// Adds a request to the next flush. Returns its number, or `None` if it is too large.
     pub fn enqueue(&mut self, body: RequestBody<'_>) -> Option<u64> {
-        self.requests.add(body, self.info.frame_bytes_max())
+        self.requests.add(body)
     }
 
     /// Moves all frames of `requests` to the next flush.
@@ -231,9 +214,6 @@ impl ClientConnection {
     pub fn received(&mut self) -> Result<Option<Response>, ConnectionError> {
         while let Some(frame) = self.frames.next_frame()? {
             match frame.kind {
-                FrameKind::Response if self.info.version == protocol_28::VERSION => {
-                    return Ok(Some(protocol_28::decode_response(frame.body)?));
-                }
                 FrameKind::Response => return Ok(Some(codec::decode(frame.body)?)),
                 FrameKind::Goodbye => return Err(ConnectionError::Closed(codec::decode(frame.body)?)),
                 FrameKind::Ping => self.info.record(codec::decode(frame.body)?),
@@ -262,11 +242,6 @@ impl ClientConnection {
 }
 
 impl ConnectionInfo {
-    /// The longest frame that the server accepts.
-    pub(super) const fn frame_bytes_max(&self) -> usize {
-        protocol_28::client_frame_bytes_max(self.version)
-    }
-
     /// Notes a sign of progress at the current time.
     fn record(&self, progress: RequestProgress) {
         let mut activity = self.activity.lock();
@@ -288,6 +263,28 @@ impl Identity {
         handshake::connect(address, server, self.tls.as_ref(), self.streams.as_ref(), hello).await
     }
 
+    /// Opens a tunnel, and sends `hello` to `server` inside it.
+    async fn connect_through(
+        &self,
+        address: &str,
+        gateway: Option<NodeId>,
+        server: NodeId,
+        mut hello: Hello,
+        on_tunnel: impl Fn(),
+    ) -> Result<ServerConnection, HandshakeError> {
+        let outer = Hello { role: Role::Tunnel(server), ..self.hello(gateway) };
+        loop {
+            let tunnel = self.connect(address, gateway, outer).await?;
+            on_tunnel();
+            hello.process = tunnel.server.0;
+            match handshake::establish(tunnel.socket, address, Some(server), self.tls.as_ref(), hello).await {
+                // The refusal has closed the tunnel, so the second dial needs another one.
+                Err(error) if let Some(version) = hello.fallback_version(&error) => hello.version = version,
+                result => return result,
+            }
+        }
+    }
+
     /// Returns the first frame of a handshake with `server`, or with any server.
     fn hello(&self, server: Option<NodeId>) -> Hello {
         let receiver = server.map(|id| id.0);
@@ -299,10 +296,10 @@ impl Identity {
 
 impl RequestBuffer {
     /// Appends the frame of a request, and returns its number. Returns `None`, and adds nothing, if it is too large.
-    pub(crate) fn add(&mut self, body: RequestBody<'_>, frame_bytes_max: usize) -> Option<u64> {
+    pub(crate) fn add(&mut self, body: RequestBody<'_>) -> Option<u64> {
         let number = self.last_number.wrapping_add(1);
         let request = ClientRequest { number, body };
-        let fits = frame::encode_into(FrameKind::Request, &request, frame_bytes_max, &mut self.unsent);
+        let fits = frame::encode_into(FrameKind::Request, &request, CLIENT_FRAME_BYTES_MAX, &mut self.unsent);
         if !fits {
             return None;
         }
@@ -313,60 +310,30 @@ impl RequestBuffer {
 
 /// Returns the refusal of a request that does not fit into a frame. The client creates it itself, because a server
 /// would close the connection, and the outcome would seem unknown.
-pub(crate) fn too_large_response(frame_bytes_max: usize) -> ResponseBody {
-    let limit = u64::try_from(frame_bytes_max).unwrap_or(u64::MAX);
+pub(crate) fn too_large_response() -> ResponseBody {
+    let limit = u64::try_from(CLIENT_FRAME_BYTES_MAX).unwrap_or(u64::MAX);
     ResponseBody::Refused(Refusal::TooLarge { limit })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::protocol::ResponseBody;
-    use crate::wire::protocol_28::tests::{PATIENCE, greet, listen};
-    use crate::wire::protocol_28::translate_response;
-    use crate::wire::status::tests::full_status;
+    use crate::wire::handshake::tests::{PATIENCE, greet, listen};
 
     #[tokio::test]
-    async fn the_gateway_and_the_server_behind_a_tunnel_each_get_their_own_version() {
-        for (gateway, far, connections) in [(29, 29, 1), (28, 29, 2), (29, 28, 2), (28, 28, 3)] {
-            let (listener, address) = listen().await;
-            let expected = Response { number: 1, body: ResponseBody::Status(full_status().into()) };
-            let mut response = expected.clone();
-            let servers = async move {
-                for _ in 0..connections {
-                    let socket = &mut listener.accept().await.unwrap().0;
-                    if greet(socket, 1, gateway).await && greet(socket, 2, far).await {
-                        match far {
-                            28 => {
-                                handshake::send(
-                                    socket,
-                                    FrameKind::Response,
-                                    &translate_response(&mut response).unwrap(),
-                                )
-                                .await
-                            }
-                            _ => handshake::send(socket, FrameKind::Response, &response).await,
-                        }
-                        .unwrap();
-                    }
-                }
-            };
-            let identity = Identity {
-                cluster: [7; 16],
-                group: GroupId(0),
-                client: 9,
-                role: Role::Client,
-                tls: None,
-                streams: None,
-            };
-            let client = async {
-                let connected = ClientConnection::connect_through(&address, None, NodeId(2), &identity, || {}).await;
-                let mut connection = connected.unwrap();
-                assert_eq!(connection.receive().await.unwrap(), expected);
-                // Release 0.4.0 would close the connection, and the outcome would seem unknown.
-                assert_eq!(connection.enqueue(RequestBody::Submit(&vec![0; 4 << 20])).is_some(), far == 29);
-            };
-            timeout(PATIENCE, async { tokio::join!(client, servers) }).await.unwrap();
-        }
+    async fn a_newer_client_opens_a_second_tunnel_for_the_version_of_the_server() {
+        let (listener, address) = listen().await;
+        let accept = async || {
+            let socket = &mut listener.accept().await.unwrap().0;
+            assert_eq!(greet(socket, 1).await.unwrap().role, Role::Tunnel(NodeId(2)));
+            greet(socket, 2).await.map(|hello| hello.version)
+        };
+        let servers = async { [accept().await, accept().await] };
+        let identity =
+            Identity { cluster: [7; 16], group: GroupId(0), client: 9, role: Role::Client, tls: None, streams: None };
+        let newer = Hello { version: PROTOCOL_VERSION + 1, ..identity.hello(Some(NodeId(2))) };
+        let client = async { identity.connect_through(&address, None, NodeId(2), newer, || {}).await.unwrap().server };
+        let outcome = timeout(PATIENCE, async { tokio::join!(client, servers) }).await.unwrap();
+        assert_eq!(outcome, (NodeId(2), [None, Some(PROTOCOL_VERSION)]));
     }
 }

@@ -123,8 +123,7 @@ impl SharedConnection {
             if !state.is_open {
                 return None;
             }
-            let limit = self.0.info.frame_bytes_max();
-            let Some(number) = state.unsent.add(body, limit) else { return Some(too_large_response(limit)) };
+            let Some(number) = state.unsent.add(body) else { return Some(too_large_response()) };
             state.waiting.insert(number, sender);
             state.silent_since.get_or_insert_with(Instant::now);
             number

@@ -39,10 +39,9 @@ use super::{GroupEndpoint, TcpState, discard, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::link::Link;
 use crate::tls::Socket;
-use crate::wire::frame::{FrameKind, FrameReader};
+use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
-use crate::wire::protocol_28;
 
 /// The state of the task that serves one connection.
 struct ClientTask {
@@ -119,12 +118,11 @@ impl GroupEndpoint {
         let now = Instant::now();
         // A remote client can try another server, so its requests fail instead of waiting for a leader.
         let endpoint = Self { inbox: self.inbox.failing_without_leader().for_client(), ..self.clone() };
-        let frame_bytes_max = protocol_28::client_frame_bytes_max(client.version);
-        frames.set_length_max(frame_bytes_max);
+        frames.set_length_max(CLIENT_FRAME_BYTES_MAX);
         let (input, output) = split(socket);
         let options = &endpoint.tcp.options;
         // Responses to clients have no artificial delay.
-        let queue = SendQueue::new(Duration::ZERO, frame_bytes_max, options.connections.client_queue_bytes_max);
+        let queue = SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
         let task = ClientTask {
             buffers: endpoint.tcp.buffers.share(),
             requester: endpoint.requester(client, address),
@@ -314,17 +312,12 @@ impl ClientTask {
     }
 
     /// Queues a response. Fails if the send queue has no room, because the client does not read fast enough.
-    fn respond(&mut self, mut response: Response) -> Result<(), CloseReason> {
+    fn respond(&mut self, response: Response) -> Result<(), CloseReason> {
         // Nothing may follow the reason for closing.
         if self.is_closing {
             return Ok(());
         }
-        let is_old_client = self.requester.client.version == protocol_28::VERSION;
-        let mut is_queued = if is_old_client && let Some(old) = protocol_28::translate_response(&mut response) {
-            self.output.push(FrameKind::Response, &old)
-        } else {
-            self.output.push(FrameKind::Response, &response)
-        };
+        let mut is_queued = self.output.push(FrameKind::Response, &response);
 
         // A query has no effect, so a short refusal can replace its response. A write may have been applied, so it must
         // not be reported as refused.

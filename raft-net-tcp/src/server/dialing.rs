@@ -57,27 +57,13 @@ impl Endpoint {
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
         let mut logged_reason = None;
         let mut was_port_closed = false;
-        let mut head_start = HEAD_START;
-        let mut longer_head_starts = Backoff::new(HEAD_START.saturating_mul(4), HEAD_START_MAX);
         loop {
-            let needed = self.wait_until_needed(&target, head_start).await;
+            let needed = self.wait_until_needed(&target).await;
             // A server that starts dials at once, and its connection would replace ours. So its head start begins only
             // when a probe has found it running.
             let awaits_start = was_port_closed && needed == Role::Server && self.peer_dials_first(&target);
             let role = if awaits_start { Role::Probe } else { needed };
-            let Some(attempt) = self.connect_unless_superseded(&target, needed, role).await else {
-                // The head start was too short for this link. A server of protocol 28 doesn't break the tie, so the two
-                // only stay connected once it's long enough.
-                if role != Role::Probe {
-                    head_start = longer_head_starts.pause();
-                }
-                continue;
-            };
-            // The other server is down, or hasn't dialed. A probe's success shows neither.
-            if attempt.is_err() || role != Role::Probe {
-                head_start = HEAD_START;
-                longer_head_starts.reset();
-            }
+            let Some(attempt) = self.connect_unless_superseded(&target, needed, role).await else { continue };
             was_port_closed = attempt.as_ref().is_err_and(HandshakeError::is_port_closed);
 
             match attempt {
@@ -132,11 +118,11 @@ impl Endpoint {
     }
 
     /// Waits until this server should dial, and returns the role for its hello.
-    async fn wait_until_needed(&self, target: &Target, head_start: Duration) -> Role {
+    async fn wait_until_needed(&self, target: &Target) -> Role {
         loop {
             // Let the other server dial first. A probe need not wait, because it replaces no connection.
             if self.peer_dials_first(target) && self.needed_role(target).is_some_and(|role| role != Role::Probe) {
-                sleep(head_start).await;
+                sleep(HEAD_START).await;
             }
             // Check again: the other server may have connected during the pause.
             match self.needed_role(target) {
@@ -201,7 +187,7 @@ impl Endpoint {
                 _ = reader => {}
                 // A check has found another process at the address. The old one may be a member of other groups, so its
                 // connection stays open.
-                _ = self.wait_until_needed(target, HEAD_START) => {}
+                _ = self.wait_until_needed(target) => {}
             }
         }
     }
@@ -336,6 +322,3 @@ const CHECK_IDLE_TIMEOUTS: u32 = 3;
 
 /// The server with the lower id waits this long before it dials. The other one has time for two attempts meanwhile.
 const HEAD_START: Duration = REDIAL_MAX.saturating_mul(2);
-
-/// The longest head start, after several collisions. It covers a handshake with TLS at a round trip of a second.
-const HEAD_START_MAX: Duration = Duration::from_secs(10);

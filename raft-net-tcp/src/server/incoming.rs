@@ -23,7 +23,6 @@ use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
     self, HandshakeError, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
 };
-use crate::wire::protocol_28;
 
 /// Where the connections of a server come from.
 pub(super) enum Source {
@@ -100,8 +99,7 @@ impl Endpoint {
             Ok(PeerIdentity::Server(server, lane)) => {
                 // Only the dialer measures the round trip.
                 let round_trip = Duration::ZERO;
-                let Hello { process, version, .. } = hello;
-                let connection = ServerConnection { socket, frames, server, process, version, round_trip };
+                let connection = ServerConnection { socket, frames, server, process: hello.process, round_trip };
                 let (done, result) = oneshot::channel();
                 // Both channels fail only while this server stops.
                 drop(event_loop.send(IncomingPeer { lane, connection, response, done }).await);
@@ -148,10 +146,8 @@ impl Endpoint {
         tls::move_to_this_thread(&mut connection.socket);
         let process = ProcessId { server: connection.server, number: connection.process };
         if process.server < self.policy.this && self.tcp.peers.lock().dialer(process, lane) == Some(Dialer::This) {
-            // Both servers have dialed, which is no fault. One of protocol 28 only sees the connection end.
-            if connection.version > protocol_28::VERSION {
-                drop(handshake::refuse::<()>(&mut connection.socket, HandshakeRefusal::AlreadyConnected).await);
-            }
+            // Both servers have dialed, which is no fault.
+            drop(handshake::refuse::<()>(&mut connection.socket, HandshakeRefusal::AlreadyConnected).await);
             return Ok(());
         }
         let has_room = self.tcp.peers.lock().has_room_for(process, lane);

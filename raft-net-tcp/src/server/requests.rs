@@ -34,7 +34,6 @@ use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
 use crate::wire::handshake::{ClientIdentity, Role};
 use crate::wire::protocol::{CloseReason, RequestBody, Response, ResponseBody};
-use crate::wire::protocol_28;
 use crate::wire::status::has_sound_log;
 
 /// The response to a request that has been started.
@@ -156,7 +155,7 @@ impl GroupEndpoint {
                 ResponseBody::Done
             }),
             RequestBody::Init => pending(number, init(self.inbox.clone())),
-            RequestBody::ReportEmpty => immediate(number, protocol_28::refuse_report()),
+            RequestBody::Reserved14 => immediate(number, ResponseBody::Denied("this request is not supported".into())),
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
             RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
                 Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),

@@ -29,7 +29,6 @@ use crate::link::Link;
 use crate::streams::Streams;
 use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
-use crate::wire::protocol_28;
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
 ///
@@ -38,7 +37,7 @@ pub const PROTOCOL_VERSION: u32 = 29;
 
 /// The oldest version that this release speaks. A connection has the version in its dialer's hello, and a dialer that
 /// an older acceptor has refused dials again with the acceptor's version.
-pub const OLDEST_PROTOCOL_VERSION: u32 = protocol_28::VERSION;
+pub const OLDEST_PROTOCOL_VERSION: u32 = 29;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +84,9 @@ pub enum Role {
 #[non_exhaustive]
 pub enum HandshakeRefusal {
     /// The protocol versions differ.
-    #[error("this does not work between protocol versions {ours} and {yours}: {}", upgrade_advice(*.ours, *.yours))]
+    #[error(
+        "this does not work between protocol versions {ours} and {yours}: upgrade the older side, one release at a time"
+    )]
     WrongVersion {
         /// The version of the refusing side.
         ours: u32,
@@ -145,18 +146,9 @@ pub enum HandshakeRefusal {
         /// The group.
         group: GroupId,
     },
-    /// Both servers have dialed, and keep the connection of the one with the higher id. Protocol 28 lacks this.
+    /// Both servers have dialed, and keep the connection of the one with the higher id.
     #[error("the two servers are already connected")]
     AlreadyConnected,
-}
-
-/// Returns the end of the text of [`HandshakeRefusal::WrongVersion`], whichever side has refused.
-fn upgrade_advice(ours: u32, yours: u32) -> &'static str {
-    if ours.min(yours) < OLDEST_PROTOCOL_VERSION {
-        "the other side is too old and has to upgrade through releases 0.3.1 and 0.4.0"
-    } else {
-        "upgrade the older side"
-    }
 }
 
 /// Reasons why a handshake failed.
@@ -235,8 +227,6 @@ pub(crate) enum Lane {
 pub(crate) struct ClientIdentity {
     pub(crate) id: u64,
     pub(crate) is_admin: bool,
-    /// The protocol version of its connection.
-    pub(crate) version: u32,
     /// The link over which its bytes arrive: its own, or that of the server whose tunnel it uses.
     pub(crate) link: Link,
     /// The owner of its certificate, or the identity that the service has verified. `None` without either.
@@ -260,7 +250,6 @@ impl HandshakePolicy {
         if hello.cluster != self.cluster {
             return Err(HandshakeRefusal::WrongCluster);
         }
-        protocol_28::check_acceptor(self.this, hello)?;
 
         // A server always dials one particular server. A client may have only an address, such as that of a load
         // balancer.
@@ -275,7 +264,6 @@ impl HandshakePolicy {
             Role::Client | Role::Admin | Role::Tunnel(_) => Ok(PeerIdentity::Client(ClientIdentity {
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
-                version: hello.version,
                 link: match hello.process {
                     0 => Link::Client(hello.sender),
                     gateway => Link::Server(NodeId(gateway)),
@@ -330,6 +318,13 @@ impl Hello {
         Self { sender: this.0, receiver: Some(self.sender), role: Role::Server, process, ..*self }
     }
 
+    /// Returns the version with which to dial again, if `error` shows that the acceptor needs an older one that this
+    /// release also speaks.
+    pub(crate) fn fallback_version(&self, error: &HandshakeError) -> Option<u32> {
+        let HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: theirs, .. }) = *error else { return None };
+        if (OLDEST_PROTOCOL_VERSION..self.version).contains(&theirs) { Some(theirs) } else { None }
+    }
+
     /// Checks that the response to this hello comes from the intended server, and is meant for this dialer.
     fn check(&self, response: &Self) -> Result<(), HandshakeRefusal> {
         if response.cluster != self.cluster {
@@ -357,8 +352,6 @@ pub(crate) struct ServerConnection {
     pub(crate) server: NodeId,
     /// The process in that hello.
     pub(crate) process: u64,
-    /// The protocol version of the connection.
-    pub(crate) version: u32,
     /// The time between the two hellos. Only the dialer measures it.
     pub(crate) round_trip: Duration,
 }
@@ -373,11 +366,15 @@ pub(crate) async fn connect(
     mut hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
     if let Some(streams) = streams {
-        // Release 0.4.0 has no streams, so the other side speaks protocol 29.
-        let (socket, server) = streams.connect(address, server, tls.is_some()).await?;
-        hello.receiver = server.map(|id| id.0);
-        // The address need not contain a host name that TLS could send.
-        return establish(socket, "server", server, tls, hello).await;
+        loop {
+            let (socket, server) = streams.connect(address, server, tls.is_some()).await?;
+            hello.receiver = server.map(|id| id.0);
+            // The address need not contain a host name that TLS could send.
+            match establish(socket, "server", server, tls, hello).await {
+                Err(error) if let Some(version) = hello.fallback_version(&error) => hello.version = version,
+                result => return result,
+            }
+        }
     }
 
     let mut failed = Vec::new();
@@ -391,7 +388,7 @@ pub(crate) async fn connect(
         match establish(Box::new(socket), address, server, tls, hello).await {
             Ok(connection) => return Ok(connection),
             // The address hasn't failed, so dial again at once. The caller never sees this refusal.
-            Err(error) if protocol_28::is_required(&hello, &error) => hello.version = protocol_28::VERSION,
+            Err(error) if let Some(version) = hello.fallback_version(&error) => hello.version = version,
             Err(error) => {
                 first_error = first_error.or(Some(error));
                 failed.push(reached);
@@ -419,14 +416,7 @@ pub(crate) async fn establish(
         (Err(HandshakeError::Io(error)), Some(tls)) => return Err(tls.explain_dates(error).into()),
         (response, _) => response?,
     };
-    Ok(ServerConnection {
-        socket,
-        frames,
-        server: NodeId(id),
-        process,
-        version: hello.version,
-        round_trip: sent.elapsed(),
-    })
+    Ok(ServerConnection { socket, frames, server: NodeId(id), process, round_trip: sent.elapsed() })
 }
 
 /// Exchanges the hellos as the dialer. Returns the acceptor's hello, or refuses it if it is not the expected one.
@@ -503,8 +493,11 @@ fn parse(body: &[u8]) -> Result<Hello, HandshakeRefusal> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use tokio::net::{TcpListener, TcpStream};
+
     use super::*;
+    use crate::streams::OtherSide;
 
     fn hello(role: Role) -> Hello {
         Hello {
@@ -528,7 +521,6 @@ mod tests {
             PeerIdentity::Client(ClientIdentity {
                 id,
                 is_admin,
-                version: PROTOCOL_VERSION,
                 link: Link::Client(id),
                 owner: None,
                 fingerprint: None,
@@ -560,13 +552,50 @@ mod tests {
     }
 
     #[test]
-    fn an_unsupported_old_version_is_told_which_releases_to_upgrade_through() {
-        let refusal = parse(&codec::encode(&Hello { version: 27, ..hello(Role::Server) })).unwrap_err();
-        assert_eq!(refusal, HandshakeRefusal::WrongVersion { ours: 29, yours: 27 });
-        for refusal in [refusal, HandshakeRefusal::WrongVersion { ours: 27, yours: 29 }] {
-            assert!(refusal.to_string().ends_with("through releases 0.3.1 and 0.4.0"), "{refusal}");
+    fn an_unsupported_old_version_is_told_to_upgrade_one_release_at_a_time() {
+        let version = OLDEST_PROTOCOL_VERSION - 1;
+        let refusal = parse(&codec::encode(&Hello { version, ..hello(Role::Server) })).unwrap_err();
+        assert_eq!(refusal, HandshakeRefusal::WrongVersion { ours: PROTOCOL_VERSION, yours: version });
+        assert!(refusal.to_string().ends_with("upgrade the older side, one release at a time"), "{refusal}");
+    }
+
+    pub(crate) async fn listen() -> (TcpListener, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        (listener, address)
+    }
+
+    /// Runs the handshake as server `id`, and returns the hello unless its version is refused.
+    pub(crate) async fn greet(socket: &mut TcpStream, id: u64) -> Option<Hello> {
+        let hello = receive_hello(socket, &mut FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX)).await.ok()?;
+        send(socket, FrameKind::Hello, &hello.response(NodeId(id), 1)).await.unwrap();
+        Some(hello)
+    }
+
+    pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn a_newer_dialer_dials_again_with_the_version_of_the_acceptor() {
+        let streams = Streams::new(async |address, _| Ok((TcpStream::connect(address).await?, OtherSide::Trusted)));
+        for streams in [None, Some(&streams)] {
+            let (listener, address) = listen().await;
+            let accept = async || greet(&mut listener.accept().await.unwrap().0, 1).await.map(|hello| hello.version);
+            let acceptor = async { [accept().await, accept().await] };
+            let newer = Hello { version: PROTOCOL_VERSION + 1, ..hello(Role::Server) };
+            let dialer = async { connect(&address, Some(NodeId(1)), None, streams, newer).await.unwrap().server };
+            let outcome = timeout(PATIENCE, async { tokio::join!(dialer, acceptor) }).await.unwrap();
+            assert_eq!(outcome, (NodeId(1), [None, Some(PROTOCOL_VERSION)]));
         }
-        assert!(HandshakeRefusal::WrongVersion { ours: 29, yours: 30 }.to_string().ends_with("upgrade the older side"));
+    }
+
+    #[test]
+    fn a_dialer_only_falls_back_to_an_older_version_that_it_speaks() {
+        let newer = Hello { version: PROTOCOL_VERSION + 1, ..hello(Role::Server) };
+        let refused = |ours| HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours, yours: newer.version });
+        assert_eq!(newer.fallback_version(&refused(OLDEST_PROTOCOL_VERSION)), Some(OLDEST_PROTOCOL_VERSION));
+        for version in [OLDEST_PROTOCOL_VERSION - 1, newer.version, newer.version + 1] {
+            assert_eq!(newer.fallback_version(&refused(version)), None, "{version}");
+        }
     }
 
     #[tokio::test]

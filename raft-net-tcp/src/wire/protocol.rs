@@ -80,8 +80,8 @@ pub enum RequestBody<'a> {
     Scrub,
     /// Create a cluster of the servers in this server's list: [`ResponseBody::Done`] once that has begun.
     Init,
-    /// Only a server of release 0.4.0 sends this, when it executes [`Init`](Self::Init). It's always denied.
-    ReportEmpty,
+    /// Never sent. A variant is encoded as its position, and the previous release has another meaning for this one.
+    Reserved14,
 }
 
 impl RequestBody<'_> {
@@ -102,7 +102,7 @@ impl RequestBody<'_> {
                 | Self::CreateSnapshot
                 | Self::Scrub
                 | Self::Init
-                | Self::ReportEmpty
+                | Self::Reserved14
                 | Self::CheckStoppable { .. }
                 | Self::CheckAddress { .. }
         )

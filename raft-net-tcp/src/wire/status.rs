@@ -102,7 +102,7 @@ pub struct ServerStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServerDetails {
-    /// The release of this library that the server runs, such as `0.4.0`.
+    /// The release of this library that the server runs, such as `0.5.0`.
     pub release: String,
     /// Its address, according to its own options.
     pub address: Option<String>,
@@ -154,14 +154,14 @@ pub(crate) const fn has_sound_log(fault: Option<&Fault>) -> bool {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use raft_typed::codec;
 
     use super::*;
     use crate::wire::protocol::ResponseBody;
 
     /// Returns a status in which every field is set, and neighbouring fields differ.
-    pub(crate) fn full_status() -> ServerStatus {
+    fn full_status() -> ServerStatus {
         // These two types can't be constructed outside their crate.
         let member = codec::decode(&codec::encode(&(NodeId(1), MemberRole::Learner, Some("a:1")))).unwrap();
         let upgrade = codec::decode(&codec::encode(&(17_u32, vec![NodeId(2)]))).unwrap();
@@ -199,7 +199,7 @@ pub(crate) mod tests {
             applied_commands: 21,
             sent: [((NodeId(2), MessageKind::Vote), 22)].into(),
             details: Some(ServerDetails {
-                release: "0.4.0".into(),
+                release: "0.6.0".into(),
                 address: Some("a:1".into()),
                 state_bytes: Some(23),
                 quota_bytes: Some(24),

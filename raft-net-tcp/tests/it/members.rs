@@ -147,7 +147,7 @@ async fn n6_a_client_cannot_change_the_members() {
         RequestBody::CreateSnapshot,
         RequestBody::Scrub,
         RequestBody::Init,
-        RequestBody::ReportEmpty,
+        RequestBody::Reserved14,
         RequestBody::SnapshotChunk { offset: 0 },
         RequestBody::Blocks { first: LogIndex(1), last: LogIndex(1) },
     ] {

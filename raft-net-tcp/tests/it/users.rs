@@ -84,7 +84,7 @@ async fn no_request_of_an_unauthenticated_client_or_of_another_user_reads_or_cha
         RequestBody::CreateSnapshot,
         RequestBody::Scrub,
         RequestBody::Init,
-        RequestBody::ReportEmpty,
+        RequestBody::Reserved14,
         RequestBody::Change { request: ClusterRequest::Remove { id: NodeId(3) }.into(), timeout: PATIENCE },
         RequestBody::CheckStoppable { id: NodeId(3) },
         RequestBody::CheckAddress { id: NodeId(3), address: "127.0.0.1:1" },

@@ -89,33 +89,3 @@ async fn a_member_that_closes_its_etcd_port_has_no_client_urls_while_it_runs() {
     cluster.servers.kill(2);
     cluster.wait_for_urls(1, 2, &cluster.peer_url(2)).await;
 }
-
-#[tokio::test]
-#[ignore = "needs the programs of two releases: run .ci/upgrade"]
-async fn no_member_lacks_client_urls_during_an_upgrade() {
-    let mut cluster = EtcdCluster::new(3);
-    let [old, _] = crate::upgrade::releases();
-    // The old release is built without the etcd port.
-    let ports = std::mem::take(&mut cluster.servers.own_options);
-    let new = std::mem::replace(&mut cluster.servers.programs, old);
-    cluster.servers.start_all();
-    cluster.servers.client(1, &["put", "0", "0"]).ok();
-    cluster.servers.own_options = ports;
-    cluster.servers.programs = new;
-
-    // Before the activation, the URLs are only known while they are in memory.
-    (1..=2).for_each(|id| cluster.servers.start_server(id));
-    cluster.wait_for_urls(1, 2, &cluster.client_url(2)).await;
-    cluster.wait_for_urls(1, 3, "").await;
-    cluster.servers.kill(2);
-    cluster.wait_for_urls(1, 2, &cluster.client_url(2)).await;
-    cluster.servers.start_server(1);
-    cluster.wait_for_urls(1, 2, &cluster.peer_url(2)).await;
-
-    (2..=3).for_each(|id| cluster.servers.start_server(id));
-    cluster.servers.client(1, &["--timeout=60s", "activate", "2"]).ok();
-    cluster.wait_for_updates(2, 1);
-    cluster.servers.kill(2);
-    cluster.servers.start_server(1);
-    cluster.wait_for_urls(1, 2, &cluster.client_url(2)).await;
-}
