@@ -84,6 +84,13 @@ pub enum Notice {
         /// The last entry that the snapshot covers.
         index: LogIndex,
     },
+    /// The state machine has rejected the leader's snapshot, so this server keeps its previous state.
+    SnapshotNotRestored {
+        /// The last entry that the snapshot covers.
+        index: LogIndex,
+        /// The state machine's error.
+        reason: String,
+    },
     /// This server's snapshot could not be read back or restored, for this reason. The log is kept, because the
     /// snapshot could not replace it (fault S11).
     SnapshotDiscarded(String),
@@ -283,6 +290,7 @@ impl Notice {
             | Self::Blocked(_)
             | Self::Dispute { .. }
             | Self::SnapshotDiscarded(_)
+            | Self::SnapshotNotRestored { .. }
             | Self::PeerRefused { .. } => Severity::Error,
             Self::GrowthRefused(_)
             | Self::WriteStall(_)
@@ -341,6 +349,10 @@ impl fmt::Display for Notice {
             Self::SnapshotDiscarded(reason) => {
                 write!(f, "the snapshot was discarded because it cannot be restored, so the log grows: {reason}")
             }
+            Self::SnapshotNotRestored { index, reason } => write!(
+                f,
+                "the leader's snapshot of entry {index} cannot be restored: {reason}. Run the leader's release"
+            ),
             Self::SnapshotRejected { peer, index } => write!(
                 f,
                 "server {peer} cannot restore the snapshot of entry {index}: run the same program version on both. The \

@@ -66,8 +66,11 @@
 //! exceptions:
 //!
 //! * An old release drops unknown fields from a state that was written by a release with a higher version. This is what
-//!   makes a rollback possible, so don't use a new field until its version is active. The old release can't tell a
-//!   renamed field from a new one, even if it has an `alias`, so keep the stored name with `#[serde(rename)]`.
+//!   makes a rollback possible, so don't use a new field until its version is active. To rename a field, keep its
+//!   stored name with `#[serde(rename)]`. If the stored name changes, the old release refuses the state until you give
+//!   it an `alias` for the new name. It recognizes a renamed field by a struct that has an unknown field and lacks one
+//!   that the old release writes. That doesn't work if the old release writes the field's default as `None` or omits it,
+//!   so a rollback drops such a renamed field like a new one.
 //! * The search for dropped data is bounded, so it can miss something if many values arrive under an `alias` or change
 //!   their type. In that case, only `version_of` keeps a command from reaching an old server.
 //!

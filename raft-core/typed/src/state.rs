@@ -8,7 +8,7 @@
 //!
 //! The version is the newest one that the writing release supports. An older release skips the fields that it does not
 //! have, because they are unused until their version is active. This allows a rollback after the new release has taken
-//! a snapshot.
+//! a snapshot, unless that release has renamed a field (`state/renamed.rs`).
 //!
 //! The format also records whether the state hash covers the [order](Order) of lists. A cluster from release 0.4.0
 //! keeps the format and the hash of that release until it activates a version. An initial state always uses that older
@@ -32,6 +32,7 @@ use crate::value::token::flatten_options;
 use crate::value::{Result, ValueError, catch_panic, send};
 
 mod dropped;
+mod renamed;
 #[cfg(test)]
 mod tests;
 
@@ -85,17 +86,19 @@ pub(super) fn write<A: Application>(state: &A, order: Order, hash: u64, mut out:
 }
 
 /// Decodes a state in which `version` is active, and returns it with the [`Order`] of its hash. Fails if that would
-/// lose data, unless a newer release has written the state.
+/// lose data, except for the new fields of a newer release that has written the state.
 ///
-/// The search for data that serde has buffered and dropped needs the whole encoding in memory. It is skipped if
-/// `version` is this release's newest one and no older release has written the state, because the digest then covers
-/// the data.
+/// The searches for dropped data and for renamed fields need the whole encoding in memory. They are skipped if this
+/// release has written the state and `version` is its newest one, because the digest then covers the data.
 pub(super) fn read<A: Application>(encoded: &mut dyn Read, version: u32) -> Result<(A, Order)> {
-    let stored = StoredState::<A>::read(encoded, |written_by| version.min(written_by) < A::VERSION)?;
+    let stored = StoredState::<A>::read(encoded, |written_by| written_by != A::VERSION || version < A::VERSION)?;
 
     // This is a rollback. The fields that only the newer release has are still unused.
     let is_from_newer_release = stored.written_by > A::VERSION;
     if is_from_newer_release {
+        if let Some(tokens) = &stored.tokens {
+            catch_panic(|| renamed::check_nothing_is_renamed(&stored.state, tokens))?;
+        }
         return Ok((stored.state, stored.order));
     }
 

@@ -14,6 +14,7 @@
 //! * `hash` compares values, regardless of the order of a `HashMap`. `order` finds the lists, whose order counts.
 //! * `send` and `receive` check that a command arrives unchanged, also at another release.
 //! * `leaves` lists the scalars of an encoded value, for the search for data that a type has dropped.
+//! * `part` takes an encoded value apart, for the search for renamed fields.
 
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,6 +24,7 @@ pub(crate) mod encoder;
 pub(crate) mod hash;
 pub(crate) mod leaves;
 pub(crate) mod order;
+pub(crate) mod part;
 pub(crate) mod receive;
 pub(crate) mod send;
 #[cfg(test)]

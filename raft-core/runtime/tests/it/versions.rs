@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use raft_core::error::{Fault, Refusal};
 use raft_core::{Bytes, NodeId};
-use raft_runtime::{Application, Error, Raft, Rejection, ServerError, TestCluster};
+use raft_runtime::{
+    Application, BackupError, BackupInfo, Error, Raft, Rejection, Replicated as _, ServerError, TestCluster,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::support::{Command, Journal, PATIENCE, SHORT, journal, status, three, wait_until};
@@ -224,4 +226,71 @@ async fn v4_a_field_that_is_filled_early_only_refuses_the_activation() {
         () = async { while corrected.write(0).await.is_ok() {} } => panic!("a write fails"),
     }
     assert_eq!(corrected.read(|account| account.balance).await.unwrap(), 15);
+}
+
+/// A release of the account that would accept a state without its balance.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct LenientAccount {
+    #[serde(default)]
+    balance: u64,
+}
+
+/// The next release, which stores the balance under another name.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct RenamedAccount {
+    #[serde(alias = "balance")]
+    funds: u64,
+}
+
+impl Application for LenientAccount {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, amount: u64) {
+        self.balance += amount;
+    }
+}
+
+impl Application for RenamedAccount {
+    type Command = u64;
+    type Reply = ();
+
+    const VERSION: u32 = 2;
+
+    fn apply(&mut self, amount: u64) {
+        self.funds += amount;
+    }
+
+    fn version_of(_: &u64) -> u32 {
+        1
+    }
+}
+
+/// Deposits 100, and then upgrades the only server to the release that has renamed the balance.
+async fn rename_balance() -> (TestCluster<LenientAccount>, Raft<RenamedAccount>) {
+    let mut cluster = TestCluster::start(1, LenientAccount::default).await;
+    cluster.server(1).with_timeout(PATIENCE).write(100).await.unwrap();
+    let new = cluster.restart_as(1, RenamedAccount::default()).await.with_timeout(PATIENCE);
+    assert_eq!(new.read(|account| account.funds).await.unwrap(), 100);
+    (cluster, new)
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "a struct lacks `balance` but has the unknown `funds`")]
+async fn v1_an_old_release_does_not_start_on_a_snapshot_with_a_renamed_field() {
+    let (mut cluster, new) = rename_balance().await;
+    new.snapshot().await.unwrap();
+    // This panics with the error of the start.
+    cluster.restart(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn v1_an_old_release_refuses_a_backup_with_a_renamed_field() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup");
+    let (_cluster, new) = rename_balance().await;
+    new.backup(&backup).await.unwrap();
+    let error = BackupInfo::replay(&backup, LenientAccount::default().machine()).map(drop).unwrap_err();
+    assert!(matches!(error, BackupError::OtherMachine(_)), "{error}");
+    assert!(error.to_string().contains("a struct lacks `balance` but has the unknown `funds`"), "{error}");
 }

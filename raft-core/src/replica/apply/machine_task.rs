@@ -33,9 +33,10 @@ use crate::traits::snapshot_stream::FrozenState;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
-use crate::types::error::{Fault, StorageError};
+use crate::types::error::{Fault, RestoreError, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{SnapshotMeta, StateDigest, StateReport};
+use crate::types::notice::Notice;
 use crate::types::{Digest, LogIndex, Payload, Term};
 
 /// Work of a state machine: see [`Task`](crate::replica::Task).
@@ -68,8 +69,10 @@ enum TaskWork {
     Applied(Event),
     /// A received snapshot to restore, with the position for a database.
     Restore(Box<SnapshotMeta>, Bytes),
-    /// The event for the node: the snapshot is restored or rejected, or a fault.
+    /// The event for the node: the snapshot is restored, or a fault.
     Restored(Event),
+    /// The state machine has rejected the snapshot of this entry, and its state is unchanged.
+    RestoreRejected(LogIndex, RestoreError),
     /// A digest to compute. The current state is that after this entry.
     Digest(LogIndex),
     /// The report with the comparable part of the digest, and the whole digest.
@@ -112,6 +115,7 @@ impl<M: StateMachine> MachineTask<M> {
             TaskWork::None
             | TaskWork::Applied(_)
             | TaskWork::Restored(_)
+            | TaskWork::RestoreRejected(..)
             | TaskWork::Digested(..)
             | TaskWork::DryRunEnded(..) => {}
             TaskWork::DryRun(version, index) => {
@@ -122,7 +126,10 @@ impl<M: StateMachine> MachineTask<M> {
             TaskWork::Restore(meta, position) => {
                 // A received snapshot has the attempt number 0.
                 let mut read = |offset| serve(SnapshotRequest::read((meta.last_included_index, 0), offset));
-                self.work = TaskWork::Restored(self.applier.restore_received(&meta, &position, &mut read));
+                self.work = match self.applier.restore_received(&meta, &position, &mut read) {
+                    Ok(event) => TaskWork::Restored(event),
+                    Err(error) => TaskWork::RestoreRejected(meta.last_included_index, error),
+                };
             }
         }
         self
@@ -265,6 +272,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // A fault comes first, so that the node appends no report of a wrong state.
             TaskWork::Applied(fault) => self.events.push_front(fault),
             TaskWork::Restored(event) => self.events.push_back(event),
+            TaskWork::RestoreRejected(index, error) => {
+                self.notice(Notice::SnapshotNotRestored { index, reason: error.what });
+                self.events.push_back(Event::RestoreFailed(index));
+            }
             TaskWork::Digested(report, whole) => self.finish_digest(report, whole),
             TaskWork::DryRunEnded(version, report) => self.finish_dry_run(version, report),
             // There was no such work, or the task has not run.

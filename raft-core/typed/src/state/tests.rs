@@ -11,6 +11,7 @@ use crate::value::order::Order;
 use crate::{Application, Typed, encode_initial_state};
 
 mod lists;
+mod rollbacks;
 mod upgrades;
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -133,4 +133,4 @@ const EMPTY_MAP: &[u8] = &[MAP, END];
 const UNKNOWN_VARIANT: &[u8] = b"\x83\0?\0";
 
 /// A map from `None` to `None`, which no usual type accepts.
-const UNKNOWN_TYPE: &[u8] = &[MAP, NULL, NULL, END];
+pub(super) const UNKNOWN_TYPE: &[u8] = &[MAP, NULL, NULL, END];

@@ -64,14 +64,19 @@ pub(crate) struct Original<'a, T> {
 impl<T: Serialize + DeserializeOwned> Original<'_, T> {
     /// Checks that `bytes` are decoded to this value, as far as that is visible without `PartialEq`.
     pub(super) fn check_copy(&self, bytes: &[u8]) -> Result {
-        let copy: T = Decoder::new(bytes).decode()?;
+        self.check_equal(&Decoder::new(bytes).decode()?)
+    }
+
+    /// Checks that a decoded `copy` equals this value.
+    #[inline]
+    pub(crate) fn check_equal(&self, copy: &T) -> Result {
         let mut encoded = BUFFER.take();
         encoded.clear();
-        let types = encoder::append(&copy, &mut encoded)?;
+        let types = encoder::append(copy, &mut encoded)?;
 
         // Two variants of an untagged enum can have the same bytes. The names of their types often differ, and in the
         // outermost enum their discriminants always do.
-        let is_same_variant = types == self.types && discriminant(&copy) == discriminant(self.value);
+        let is_same_variant = types == self.types && discriminant(copy) == discriminant(self.value);
         // The copy of a `HashMap` has another order, and so other bytes. The hash ignores the order.
         let is_equal = is_same_variant && (encoded == self.encoded || reply_hash(&encoded) == reply_hash(self.encoded));
         if encoded.capacity() <= BUFFER_BYTES_MAX {

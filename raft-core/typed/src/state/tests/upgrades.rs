@@ -12,7 +12,7 @@ use crate::{Application, Typed, encode_initial_state};
 #[derive(Clone, Serialize, Deserialize)]
 struct Release<T, const VERSION: u32>(Option<T>);
 
-trait State: Clone + Serialize + DeserializeOwned + Send + 'static {}
+pub(super) trait State: Clone + Serialize + DeserializeOwned + Send + 'static {}
 impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> State for T {}
 
 impl<T: State, const VERSION: u32> Application for Release<T, VERSION> {
@@ -58,7 +58,7 @@ struct Flat {
 const DROPS_DATA: &str = "it has a field or variant that this program does not have";
 
 /// Lets release 2 read a state that release `WRITER` has stored, both as a snapshot and as the initial state.
-fn read<T: State, const WRITER: u32>(stored: Value) -> Result<T, String> {
+pub(super) fn read<T: State, const WRITER: u32>(stored: impl State) -> Result<T, String> {
     let stored = Release::<_, WRITER>(Some(stored));
     let initial = Typed::<Release<T, 2>>::check_command(&encode_initial_state(&stored).unwrap());
     let mut machine = Typed::new(Release::<T, 2>(None));
