@@ -69,8 +69,8 @@
 //!   makes a rollback possible, so don't use a new field until its version is active. To rename a field, keep its
 //!   stored name with `#[serde(rename)]`. If the stored name changes, the old release refuses the state until you give
 //!   it an `alias` for the new name. It recognizes a renamed field by a struct that has an unknown field and lacks one
-//!   that the old release writes. That doesn't work if the old release writes the field's default as `None` or omits it,
-//!   so a rollback drops such a renamed field like a new one.
+//!   that the old release writes. That doesn't work if the old release writes the field's default as `None` or omits
+//!   it, so a rollback drops such a renamed field like a new one.
 //! * The search for dropped data is bounded, so it can miss something if many values arrive under an `alias` or change
 //!   their type. In that case, only `version_of` keeps a command from reaching an old server.
 //!
@@ -94,8 +94,9 @@
 //! In the state, the comparison covers the order of every `Vec`, `VecDeque`, `LinkedList`, array and slice, at any
 //! depth. It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and
 //! `tinyvec`, and for `serde_json::Value`. It ignores the order of other collections, such as `HashSet`, `HashMap` and
-//! `BinaryHeap`, and of all collections in replies. A cluster that was created with release 0.4.0 or earlier of this
-//! crate, or with an older `initial_version`, only starts comparing the order when you next activate a version.
+//! `BinaryHeap`, and of all collections in replies. A cluster that hasn't
+//! [adopted the new rules](raft_core::StateMachine::adopt_new_rules) yet, such as one that was created with an older
+//! `initial_version`, only starts comparing the order when you next activate a version.
 //!
 //! A type that serializes a copy of itself may be writing a set as a list, so the order is ignored wherever the
 //! serializer can't rule out a copy. To compare it in these places, define [`Application::checksum`]:

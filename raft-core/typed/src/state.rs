@@ -10,9 +10,9 @@
 //! have, because they are unused until their version is active. This allows a rollback after the new release has taken
 //! a snapshot, unless that release has renamed a field (`state/renamed.rs`).
 //!
-//! The format also records whether the state hash covers the [order](Order) of lists. A cluster from release 0.4.0
-//! keeps the format and the hash of that release until it activates a version. An initial state always uses that older
-//! format and hash.
+//! The format also records whether the state hash covers the [order](Order) of lists. A cluster that hasn't adopted
+//! the new rules yet keeps the format and the hash that ignore the order until it activates a version. An initial state
+//! always uses that older format and hash.
 //!
 //! The two hashes describe the state at the snapshot's entry. A snapshot replaces the log, so [`check_copy`] first
 //! decodes it, and compares the result with them (fault S11).

@@ -4,8 +4,9 @@
 //! is in use, whose client then opens another. So the limit must be well above the number of clients that a cluster
 //! accepts.
 //!
-//! The limits are part of the state that the servers compare, even before the first entry. To agree with release 0.4.0,
-//! every state starts with a limit of 4,096 sessions, which a log entry then [raises](SessionLimits::raised).
+//! The limits are part of the state that the servers compare, even before the first entry. Every state therefore
+//! starts with a limit of 4,096 sessions, which the log entry that adopts the new rules
+//! [raises](SessionLimits::raised).
 
 use serde::{Deserialize, Serialize};
 
@@ -21,15 +22,15 @@ pub struct SessionLimits {
 
 impl Default for SessionLimits {
     /// 4,096 sessions with 1 MiB of replies each. The session limit rises to 65,536 with a new cluster's first command,
-    /// or when a cluster from release 0.4.0 activates its next version.
+    /// or when a cluster that hasn't adopted the new rules yet activates its next version.
     fn default() -> Self {
         Self { sessions_max: FIRST_SESSIONS_MAX, reply_bytes_max: 1 << 20 }
     }
 }
 
 impl SessionLimits {
-    /// Returns the limits for a cluster that release 0.4.0 no longer has to agree with. A number of sessions that the
-    /// application has chosen stays as it is.
+    /// Returns the limits for a cluster that has adopted the new rules. A number of sessions that the application has
+    /// chosen stays as it is.
     pub(super) const fn raised(self) -> Self {
         if self.sessions_max == FIRST_SESSIONS_MAX { Self { sessions_max: RAISED_SESSIONS_MAX, ..self } } else { self }
     }
