@@ -24,6 +24,8 @@ pub struct Watch<A, T, F> {
     select: F,
     /// The value that was last returned.
     last: Option<T>,
+    /// Whether no value was returned yet. The first one needs a confirmation, like a read.
+    is_new: bool,
     /// Signals that entries were applied, or a snapshot was restored.
     applied: Receiver<u64>,
     /// The value of `applied` before the last read.
@@ -34,9 +36,11 @@ pub struct Watch<A, T, F> {
 
 impl<A: Replicated> Raft<A> {
     /// Watches the result of `select`. It runs like the closure of [`read_local`](Self::read_local), whenever
-    /// entries have been applied, so it should be fast. The leader announces each commit to a server with a watch at
-    /// once, but it only receives notice of a new watch with a heartbeat. So the first value may lack a completed
-    /// write, unless a [`read`](Self::read) precedes it.
+    /// entries have been applied, so it should be fast.
+    ///
+    /// The first value is as fresh as a [`read`](Self::read): it has every write that was complete before you asked for
+    /// it, on any server. Without a leader, the watch waits for one, with no timeout. Later values follow this server's
+    /// state, and the leader announces each commit to a server with a watch at once.
     ///
     /// ```
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -60,13 +64,13 @@ impl<A: Replicated> Raft<A> {
         let shared = &self.inbox.shared;
         let applied = shared.applied.subscribe();
         let state = shared.state.subscribe();
-        Watch { raft: self.clone(), select, last: None, applied, updates: 0, state }
+        Watch { raft: self.clone(), select, last: None, is_new: true, applied, updates: 0, state }
     }
 }
 
 impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, F> {
-    /// Returns the current value at the first call, and then waits until it differs from the previous one. It also
-    /// waits while the server is repaired, or waits for a [skip](Raft::skip).
+    /// Returns the current value at the first call, and then waits until it differs from the previous one. The first
+    /// value needs a leader. It also waits while the server is repaired, or waits for a [skip](Raft::skip).
     ///
     /// A value that differs from itself, such as NaN, is returned again whenever the state may have changed.
     ///
@@ -95,22 +99,42 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
             self.last = None;
         }
 
+        while self.is_new {
+            self.state.mark_unchanged();
+            match self.raft.inbox.confirm_without_timeout().await {
+                Ok(_) => break,
+                Err(error) => self.wait_out(error).await?,
+            }
+        }
+
         loop {
             // Clear the signals before the read, so that a change during the read is not missed.
             self.updates = *self.applied.borrow_and_update();
             self.state.mark_unchanged();
             match self.raft.read_own_state(&mut self.select).await {
-                Ok(value) if condition(&value) => return Ok(self.last.insert(value).clone()),
-                // These errors pass: the server is being repaired, or its state machine is busy.
-                Ok(_) | Err(Error::NotApplied(Rejection::Recovering | Rejection::Timeout)) => {}
-                // A skip can follow. Just after the panic, a read only finds a half changed state, and cannot tell that.
-                Err(Error::Stopped(error)) if error.is_skippable() || matches!(error, ServerError::Panicked) => {
-                    self.state.borrow().check_not_ended()?;
+                Ok(value) if condition(&value) => {
+                    self.is_new = false;
+                    return Ok(self.last.insert(value).clone());
                 }
-                Err(error) => return Err(error),
+                Ok(_) => self.server_changed().await,
+                Err(error) => self.wait_out(error).await?,
             }
-            self.server_changed().await;
         }
+    }
+
+    /// Waits until a failed read is worth repeating. Returns its error if that ends the watch.
+    async fn wait_out(&mut self, error: Error) -> Result<(), Error> {
+        match error {
+            // These errors pass: the server is being repaired, or its state machine is busy.
+            Error::NotApplied(Rejection::Recovering | Rejection::Timeout) => {}
+            // A skip can follow. Just after the panic, a read only finds a half changed state, and cannot tell that.
+            Error::Stopped(error) if error.is_skippable() || matches!(error, ServerError::Panicked) => {
+                self.state.borrow().check_not_ended()?;
+            }
+            error => return Err(error),
+        }
+        self.server_changed().await;
+        Ok(())
     }
 
     /// Waits until the value may have changed.

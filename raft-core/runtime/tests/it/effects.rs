@@ -79,19 +79,50 @@ async fn a_watch_yields_only_changes_and_ends_with_its_server() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_sees_a_change_that_arrives_in_a_snapshot() {
-    let mut cluster = TestCluster::start(1, Journal::default).await;
-    let leader = cluster.leader().await.with_timeout(PATIENCE);
+    let (cluster, leader, follower) = three().await;
+    let mut length = follower.watch(|journal| journal.0.len() as u64);
+    assert_eq!(length.next().await.unwrap(), 0);
+    isolate(&cluster, &follower).await;
     for number in 0..ENTRIES_BEYOND_THE_TAIL {
         leader.write(Command::Push(number)).await.unwrap();
     }
     leader.snapshot().await.unwrap();
-    let new = cluster.start_joining().await;
-    let mut length = new.watch(|journal| journal.0.len() as u64);
-    assert_eq!(length.next().await.unwrap(), 0);
-    leader.add_learner(new.id(), new.address().unwrap()).await.unwrap();
+    cluster.heal();
     assert_eq!(timeout(PATIENCE, length.next()).await.unwrap().unwrap(), ENTRIES_BEYOND_THE_TAIL);
-    wait_until("the status shows the snapshot", async || status(&new).snapshot_index.0 >= ENTRIES_BEYOND_THE_TAIL)
-        .await;
+    let has_snapshot = async || status(&follower).snapshot_index.0 >= ENTRIES_BEYOND_THE_TAIL;
+    wait_until("the status shows the snapshot", has_snapshot).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_watch_on_a_follower_begins_after_all_completed_writes() {
+    let (_cluster, leader, follower) = three().await;
+    for length in 1..=10 {
+        // The leader stops announcing its commits to a follower that has had no watch for a while.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        leader.write(Command::Push(0)).await.unwrap();
+        let mut watch = follower.watch(|journal| journal.0.len());
+        let first = if length % 2 == 0 { watch.next().await } else { watch.wait_for(|_| true).await };
+        assert_eq!(first.unwrap(), length);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_watch_waits_for_a_leader_beyond_any_timeout_but_ends_with_its_server() {
+    let (cluster, leader, follower) = three().await;
+    isolate(&cluster, &follower).await;
+    leader.write(Command::Push(1)).await.unwrap();
+    let mut length = follower.with_timeout(SHORT).watch(|journal| journal.0.len());
+    assert!(timeout(PATIENCE, length.next()).await.is_err());
+    cluster.heal();
+    assert_eq!(timeout(PATIENCE, length.next()).await.unwrap().unwrap(), 1);
+
+    // Only the first value needs a leader.
+    isolate(&cluster, &follower).await;
+    assert_eq!(timeout(PATIENCE, length.wait_for(|_| true)).await.unwrap().unwrap(), 1);
+
+    let mut new = follower.watch(|_| ());
+    let (result, _) = tokio::join!(new.next(), follower.shutdown());
+    assert!(matches!(result, Err(Error::Stopped(ServerError::ShutDown))), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]
