@@ -139,9 +139,7 @@ async fn execute(raft: &Raft<Counter>, line: &str) -> Result<String, Cause> {
             Ok(format!("removed server {id}"))
         }
         ["backup", file] => {
-            if raft.backup(file).await?.may_be_old {
-                return Err(format!("saved {file}, but there is no leader, so it may lack acknowledged writes").into());
-            }
+            raft.backup(file).await?;
             Ok(format!("saved {file}"))
         }
         ["status"] => {

@@ -123,9 +123,7 @@ async fn run(Arguments { certs, server, command }: Arguments) -> Result<(), Caus
             println!("added server {id}");
         }
         Command::Backup { file } => {
-            if operator()?.backup(&file).await?.may_be_old {
-                return Err("saved the backup, but there is no leader, so it may lack acknowledged writes".into());
-            }
+            operator()?.backup(&file).await?;
             println!("saved {}", file.display());
         }
     }

@@ -67,8 +67,8 @@ pub trait BackupSource: Send + Sized + 'static {
         on_thread(Executor::Threads, move || save(self, path))
     }
 
-    /// Writes a backup to `out`, which may block. A stream cannot begin again, so this makes only one attempt. After an
-    /// error, discard the output.
+    /// Writes a backup to `out`, which may block. A stream cannot begin again, so this makes only one attempt. After
+    /// any error but [`BackupError::MayBeOld`], discard the output.
     fn write_to(
         self,
         out: impl Write + Send + 'static,
@@ -165,6 +165,14 @@ pub enum BackupError {
         /// The last entry that it has applied.
         applied: LogIndex,
     },
+    /// The backup is complete and has been kept, but it [may be old](BackupInfo::may_be_old). If the cluster doesn't
+    /// recover, it may still be the best one that you can get.
+    #[error(
+        "the backup was saved up to entry {}, but it may lack acknowledged writes, because there is no leader or a \
+         panic blocks the server: take another one once the cluster works",
+        .0.last
+    )]
+    MayBeOld(Box<BackupInfo>),
 }
 
 /// A backup under a temporary name. Dropping this deletes the file, unless it has been renamed.
@@ -202,7 +210,7 @@ pub(crate) async fn save(mut source: impl BackupSource, path: PathBuf) -> Result
     // The new name is durable only after a sync of the directory. The parent of a bare file name is an empty path.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     system::sync_dir(parent.unwrap_or(Path::new(".")))?;
-    Ok(info)
+    unless_old(info)
 }
 
 /// Writes a whole backup into the empty `file`. Begins again if the source fails during the copy, up to `ATTEMPTS_MAX`
@@ -247,7 +255,12 @@ async fn write_stream(mut source: impl BackupSource, mut out: impl Write) -> Res
     out.write_all(&last_part)?;
     out.write_all(&checksum.0)?;
     out.flush()?;
-    Ok(BackupInfo { group: end.group, last: end.last, members, may_be_old: end.may_be_old })
+    unless_old(BackupInfo { group: end.group, last: end.last, members, may_be_old: end.may_be_old })
+}
+
+/// Returns the result for a complete backup. A caller that only checks for an error must not rely on an old one.
+fn unless_old(info: BackupInfo) -> Result<BackupInfo, BackupError> {
+    if info.may_be_old { Err(BackupError::MayBeOld(info.into())) } else { Ok(info) }
 }
 
 /// Begins an attempt, and returns the entry that it must reach.

@@ -29,8 +29,8 @@ impl Client {
     /// Saves the state of the cluster in a new file. It contains all writes that were acknowledged before. Needs the
     /// rights of an [`operator`](Self::operator).
     ///
-    /// If no leader is found until the deadline, the [newest server](Self::newest_without_leader) gives a backup that
-    /// [may be old](BackupInfo::may_be_old).
+    /// If no leader is found until the deadline, the [newest server](Self::newest_without_leader) gives the backup.
+    /// The file is kept, but the call returns [`BackupError::MayBeOld`].
     ///
     /// Only the owner can read the file. It gets its name after it has been read back and verified. The cause of
     /// [`BackupError::Request`] is a [`ClientError`].
@@ -38,7 +38,8 @@ impl Client {
         RemoteSource { client: self.operator(), server: NodeId(0) }.save(path).await
     }
 
-    /// Like [`backup`](Self::backup), but writes to a stream, which may block. After an error, discard the output.
+    /// Like [`backup`](Self::backup), but writes to a stream, which may block. After any error but
+    /// [`BackupError::MayBeOld`], discard the output.
     ///
     /// A stream cannot begin again. So this may fail if `out` accepts less than 1 MiB in 16 election timeouts, after
     /// which the server compacts its log. The key-value store allows a minute.

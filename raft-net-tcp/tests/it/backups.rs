@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, LogIndex, NodeId, StateMachine};
-use raft_net_tcp::{BackupInfo, Client, Raft, RaftOptions, Raw, Tcp, TcpOptions};
+use raft_net_tcp::{BackupError, BackupInfo, Client, Raft, RaftOptions, Raw, Tcp, TcpOptions};
 
 use crate::cluster::{PATIENCE, within};
 use crate::disk::Disk;
@@ -48,18 +48,28 @@ async fn start<const FRESH: bool>(disk: Disk) -> Raft<Raw<Tally<FRESH>>> {
     raft
 }
 
-/// Checks that a local and a remote backup both have the effect of that command, and that the log stays as it is.
+/// Checks that a local, a remote and a streamed backup all have the effect of that command, and that the log stays as
+/// it is.
 async fn check_backups<const FRESH: bool>(raft: &Raft<Raw<Tally<FRESH>>>, may_be_old: bool) {
     let dir = tempfile::tempdir().unwrap();
-    let [local, remote] = ["local", "remote"].map(|name| dir.path().join(name));
+    let [local, remote, streamed] = ["local", "remote", "streamed"].map(|name| dir.path().join(name));
     let address: std::net::SocketAddr = raft.address().unwrap().parse().unwrap();
     // The client looks for a server that can read until its deadline.
     let deadline = if may_be_old { Duration::from_secs(3) } else { PATIENCE };
     let client = Client::new([(NodeId(1), address)], within(deadline));
-    assert_eq!(raft.backup(&local).await.unwrap().may_be_old, may_be_old);
-    assert_eq!(client.backup(&remote).await.unwrap().may_be_old, may_be_old);
+    let results = [
+        raft.backup(&local).await,
+        client.backup(&remote).await,
+        client.backup_to(std::fs::File::create(&streamed).unwrap()).await,
+    ];
 
-    for path in [local, remote] {
+    for (path, result) in [local, remote, streamed].into_iter().zip(results) {
+        let info = match result {
+            Ok(info) if !may_be_old => info,
+            Err(BackupError::MayBeOld(info)) if may_be_old => *info,
+            result => panic!("{path:?}: {result:?}"),
+        };
+        assert_eq!((info.may_be_old, &info), (may_be_old, &BackupInfo::verify(&path).unwrap()));
         assert_eq!(BackupInfo::replay(&path, Tally::<FRESH>::default()).unwrap().0, 1);
         let has_command = String::from_utf8_lossy(&std::fs::read(path).unwrap()).contains("secret");
         assert_eq!(has_command, !FRESH);

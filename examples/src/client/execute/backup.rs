@@ -31,15 +31,19 @@ pub(super) async fn to_output(client: &mut KvClient, console: Console) -> Comman
 
 fn report(result: Result<BackupInfo, BackupError>, target: &str) -> CommandResult {
     match result {
-        Ok(BackupInfo { last, may_be_old, .. }) => {
-            let text = format!("saved all data up to block {last} in {target}");
-            let output = CommandOutput::ok("backup", text, json!({"height": last.0, "may_be_old": may_be_old}));
+        Ok(info) => Ok(saved(&info, target)),
+        Err(BackupError::MayBeOld(info)) => {
             let warning = "this backup may be old, because there is no leader or a panic blocks the server: later blocks may exist";
-            Ok(if may_be_old { CommandOutput { exit: Exit::Degraded, ..output.with_hint(warning) } } else { output })
+            Ok(CommandOutput { exit: Exit::Degraded, ..saved(&info, target).with_hint(warning) })
         }
         Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {
             Err(error.clone().into())
         }
         Err(error) => Ok(CommandOutput::error("backup", &format!("{target}: {error}"), Exit::Failed)),
     }
+}
+
+fn saved(BackupInfo { last, may_be_old, .. }: &BackupInfo, target: &str) -> CommandOutput {
+    let text = format!("saved all data up to block {last} in {target}");
+    CommandOutput::ok("backup", text, json!({"height": last.0, "may_be_old": may_be_old}))
 }

@@ -32,7 +32,7 @@ pub struct BackupInfo {
     /// The newest members. Before a restore, a transport can check that they have stopped.
     pub members: Configuration,
     /// Whether it came from a server that had no leader or was blocked by a panic. It may then lack writes that were
-    /// complete before it began.
+    /// complete before it began, so the call that has saved it returns [`BackupError::MayBeOld`].
     pub may_be_old: bool,
 }
 

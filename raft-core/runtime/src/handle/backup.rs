@@ -34,14 +34,14 @@ impl<A> Raft<A> {
     /// Saves the state of the cluster in a new file, for [`Builder::restore`](crate::Builder::restore). It contains all
     /// writes that were complete when the backup began, on any server.
     ///
-    /// A server that has no leader or is blocked by a panic saves the entries that it has applied. It logs a warning,
-    /// and the result [may be old](BackupInfo::may_be_old).
-    ///
     /// Only the owner can read the file. It gets its name after it has been read back and verified.
     ///
     /// # Errors
     /// The file exists or cannot be written, the leader does not respond in time, or this server is still
     /// [catching up](BackupError::CatchingUp). No file is left then.
+    ///
+    /// A server that has no leader or is blocked by a panic saves the entries that it has applied. It keeps that file,
+    /// but returns [`BackupError::MayBeOld`].
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
         let source = LocalSource::new(&self.inbox);
         let path = path.as_ref().to_owned();

@@ -230,8 +230,9 @@ async fn a_server_without_a_leader_saves_what_it_has_applied() {
     isolate(&cluster, &follower).await;
     leader.write(Command::Push(2)).await.unwrap();
     follower.status().wait_for(|status| status.as_ref().is_some_and(|it| it.leader.is_none())).await.unwrap();
-    let saved = follower.with_timeout(SHORT).backup(&old).await.unwrap();
-    assert!(saved.may_be_old && saved == BackupInfo::verify(&old).unwrap());
+    let result = follower.with_timeout(SHORT).backup(&old).await;
+    let Err(BackupError::MayBeOld(saved)) = result else { panic!("{result:?}") };
+    assert!(saved.may_be_old && *saved == BackupInfo::verify(&old).unwrap());
     let digest = |path| BackupInfo::replay(path, Journal::default().machine()).unwrap().digest();
     assert_eq!(digest(&old), digest(&fresh));
 }
@@ -258,7 +259,7 @@ async fn the_backup_of_an_application_ends_before_a_command_that_has_panicked() 
     let before_panic = leader.stopped().await.panicked_step().unwrap().index.prev();
     let mut status = leader.status();
     drop(status.wait_for(|status| status.as_ref().is_some_and(|it| it.last_applied == before_panic)).await.unwrap());
-    assert!(leader.backup(&path).await.unwrap().may_be_old);
+    assert!(matches!(leader.backup(&path).await, Err(BackupError::MayBeOld(_))));
     assert_eq!(restored_journal(&path).await, [1]);
 }
 
