@@ -218,6 +218,8 @@ impl Writer {
         let mut writer = Connection::open(dir.join("data.db"))?;
         // A commit does not wait for the disk: the log has the statements until `flush`.
         writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA fullfsync=ON")?;
+        // A snapshot is a copy of the file, so deleted rows would otherwise end up in backups.
+        writer.execute_batch("PRAGMA secure_delete=ON")?;
         writer.execute_batch(&format!("PRAGMA journal_size_limit=64000000; {CREATE_METADATA_TABLE}"))?;
 
         // The authorizer does not see the functions in a DEFAULT clause, so they are replaced.

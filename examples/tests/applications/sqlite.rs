@@ -62,6 +62,16 @@ fn values_and_changes_of_the_schema_work() {
 }
 
 #[test]
+fn a_snapshot_has_no_deleted_row() {
+    let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a)", "INSERT INTO t VALUES ('gone'), ('kept')"]);
+    execute(&mut sqlite, "DELETE FROM t WHERE rowid = 1").unwrap();
+    sqlite.commit(std::iter::empty()).unwrap();
+    let mut snapshot = Vec::new();
+    sqlite.snapshot().unwrap()(&mut snapshot).unwrap();
+    assert_eq!(["gone", "kept"].map(|text| String::from_utf8_lossy(&snapshot).contains(text)), [false, true]);
+}
+
+#[test]
 fn a_bad_statement_is_a_reply_and_leaves_the_transaction_unchanged() {
     let (_dir, mut sqlite) = in_transaction(&[
         "CREATE TABLE t (a UNIQUE)",

@@ -154,7 +154,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.revoke_reads(Refusal::Halted);
                 self.abort_cluster_requests();
                 self.end_dry_runs(|_| true);
-                self.backups.clear();
+                self.backups.waiting.clear();
                 self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));
             }
             // Neither is a failure: the callers wait for the snapshot that exists or is in progress.

@@ -83,8 +83,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         // The snapshot must wait while a task has the state machine, while the state is still being loaded or checked
-        // after the start, or while other groups of the host hold all permits. `run` then tries again after each event.
-        let is_state_available = !self.is_machine_away() && !self.is_starting();
+        // after the start, while a backup reads the database, or while other groups of the host hold all permits. `run`
+        // then tries again after each event.
+        let is_state_available = !self.is_machine_away() && !self.is_starting() && !self.is_database_in_backup();
         let may_begin = is_state_available && self.request_snapshot_permit();
         if !may_begin {
             self.is_snapshot_requested = true;
@@ -149,9 +150,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Whether a snapshot is being created, or a cancelled one may still hold its frozen state.
-    pub(super) const fn has_snapshot_work(&self) -> bool {
-        self.snapshot.is_some() || self.snapshot_tasks > 0 || !self.discard_tasks.is_empty()
+    /// Whether a snapshot is being created, a cancelled one may still hold its frozen state, or a backup holds that of
+    /// a database.
+    pub(super) fn has_snapshot_work(&self) -> bool {
+        self.snapshot.is_some()
+            || self.snapshot_tasks > 0
+            || !self.discard_tasks.is_empty()
+            || self.is_database_in_backup()
     }
 
     /// Whether [`continue_snapshot`](Self::continue_snapshot) has work.

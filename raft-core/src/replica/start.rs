@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use super::activity::Activity;
 use super::apply::applier::Applier;
+use super::apply::backup::Backups;
 use super::apply::comparison::Comparisons;
 use super::apply::decoding::LogFindings;
 use super::apply::digests::OwnDigests;
@@ -163,7 +164,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             task_timer: TaskTimer::default(),
             panics: Panics::default(),
             dry_runs: Vec::new(),
-            backups: VecDeque::new(),
+            backups: Backups::default(),
             limits,
             own_writes,
             forwarded_writes: ForwardedWrites::default(),

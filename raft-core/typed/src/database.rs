@@ -54,6 +54,7 @@ pub type MetadataRow = (u32, Vec<u8>);
 ///   for each transaction          begin; then migrate, advance, before_apply and apply; then commit
 ///   before the log is compacted   flush
 ///   for a new or lagging server   snapshot on the leader, restore on that server
+///   for a backup                  checksum and snapshot
 ///   before an activation          flush, begin and migrate; then it drops the database, and opens it again
 /// ```
 ///
@@ -118,7 +119,10 @@ pub trait Database: Sized + Send + Sync + 'static {
     fn flush(&mut self) -> Result<(), Cause>;
 
     /// Freezes the committed content, for example by a read transaction, and returns a function that writes it. That
-    /// function runs on another thread, while commands are applied. It may leave out the metadata rows.
+    /// function runs on another thread, while commands are applied. The library takes only one snapshot at a time.
+    ///
+    /// A backup contains all that the function writes, so leave out deleted data. The metadata rows aren't needed
+    /// either, and they hold the latest replies to remote clients.
     fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause>;
 
     /// Replaces all data by a snapshot, and inserts or replaces these metadata rows. A crash must keep either the old
@@ -286,6 +290,21 @@ impl<D: Database> OnDisk<D> {
         }
     }
 
+    /// Freezes the content of the database, and returns a snapshot of it with these sessions.
+    fn freeze(&self, sessions: &SessionTable) -> FrozenState {
+        // This method cannot fail, so an error is returned when the snapshot is written.
+        let write = match self.database() {
+            Some(database) if self.failure().is_none() => D::snapshot(database),
+            _ => Err(Cause::from("the database is not open")),
+        };
+        let frozen = FrozenState::stream(move |out| {
+            write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
+        });
+
+        // The snapshot has three parts: the sessions, the command digest, and the user's data.
+        sessions.prepend_to(crate::state::with_header(frozen, &self.command_digest.hash))
+    }
+
     /// Returns the rows of the changed sessions, and the head row with `position`. They count as stored from now on, so
     /// the caller must write them.
     fn changed_metadata_rows(&mut self, position: &[u8]) -> impl Iterator<Item = MetadataRow> + use<D> {
@@ -398,17 +417,13 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        // The content is frozen now. This method cannot fail, so an error is returned when the snapshot is written.
-        let write = match self.database() {
-            Some(database) if self.failure().is_none() => D::snapshot(database),
-            _ => Err(Cause::from("the database is not open")),
-        };
-        let frozen = FrozenState::stream(move |out| {
-            write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
-        });
+        self.freeze(&self.sessions)
+    }
 
-        // The snapshot has three parts: the sessions, the command digest, and the user's data.
-        self.sessions.prepend_to(crate::state::with_header(frozen, &self.command_digest.hash))
+    /// Takes a snapshot, which has none of the deleted data that is still in the log. It omits the stored replies,
+    /// which may repeat such data too, and which the digest doesn't cover.
+    fn backup(&self) -> Option<(Digest, FrozenState)> {
+        Some((self.digest(), self.freeze(&self.sessions.without_replies())))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

@@ -41,8 +41,9 @@ impl Client {
     /// Like [`backup`](Self::backup), but writes to a stream, which may block. After any error but
     /// [`BackupError::MayBeOld`], discard the output.
     ///
-    /// A stream cannot begin again. So this may fail if `out` accepts less than 1 MiB in 16 election timeouts, after
-    /// which the server compacts its log. The key-value store allows a minute.
+    /// A stream cannot begin again. So this may fail if `out` accepts less than 1 MiB in a minute. For a state machine
+    /// without [a fresh state](raft_core::StateMachine::backup), the limit is 16 election timeouts, after which the
+    /// server compacts its log.
     pub async fn backup_to(&self, out: impl Write + Send + 'static) -> Result<BackupInfo, BackupError> {
         RemoteSource { client: self.operator(), server: NodeId(0) }.write_to(out).await
     }

@@ -10,6 +10,7 @@ mod client_threads;
 mod cluster;
 mod connection_pool;
 mod coordination;
+mod database_backups;
 mod disk;
 mod embedding;
 mod failover;

@@ -36,7 +36,10 @@ pub trait ServerView {
     /// See [`Replica::capture_backup`].
     fn capture_backup(&mut self, receiver: BackupReceiver);
 
-    /// Keeps the snapshot and the log for a backup, as [`snapshot_chunk`](Self::snapshot_chunk) does.
+    /// See [`Replica::has_frozen_state`].
+    fn has_frozen_state(&self) -> bool;
+
+    /// See [`Replica::delay_compaction`].
     fn delay_compaction(&mut self);
 
     /// The storage.
@@ -99,9 +102,12 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
         self.capture_backup(receiver);
     }
 
+    fn has_frozen_state(&self) -> bool {
+        self.has_frozen_state()
+    }
+
     fn delay_compaction(&mut self) {
-        // Reading any chunk keeps the snapshot and the log for a while, so one byte is enough.
-        drop(self.snapshot_chunk(0, 1));
+        self.delay_compaction();
     }
 
     fn storage(&self) -> &dyn Storage {

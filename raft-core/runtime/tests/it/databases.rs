@@ -294,7 +294,7 @@ async fn d17_a_database_at_its_quota_accepts_only_deletes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn s13_a_backup_of_a_database_begins_a_snapshot_and_is_restored() {
+async fn s13_a_backup_of_a_database_is_restored() {
     let (cluster, _) = start(1).await;
     let dir = tempfile::tempdir().unwrap();
     let leader = cluster.leader().await.with_timeout(PATIENCE);

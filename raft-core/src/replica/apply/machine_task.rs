@@ -203,7 +203,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let dry_run = if due_digest.is_none() { self.begin_dry_run() } else { None };
         let applies_nothing = due_digest.is_some() || dry_run.is_some();
         let work = if applies_nothing { None } else { self.next_work() };
-        let backup = self.next_backup();
+        // A dry run drops a database, which a frozen state might keep open.
+        let backup = if dry_run.is_none() { self.next_backup() } else { None };
         if snapshot.is_none() && backup.is_none() && !applies_nothing && work.is_none() {
             return None;
         }

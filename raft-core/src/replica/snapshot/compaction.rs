@@ -197,7 +197,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn may_begin_snapshot(&self) -> bool {
         // The state machine is *away* while a task on another thread has it. Its state may be changing then.
-        let is_machine_free = !self.is_machine_away() && !self.is_dry_run_ready();
+        let is_machine_free = !self.is_machine_away() && !self.is_dry_run_ready() && !self.is_database_in_backup();
         self.has_new_state() && !self.is_halted() && self.snapshot.is_none() && is_machine_free
     }
 

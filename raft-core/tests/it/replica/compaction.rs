@@ -220,7 +220,9 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
     receive(&mut servers[3], forged(b"short", Sum::default().digest()));
     poll_and_run(&mut servers[3]);
     let dropped = Notice::MessageDropped { from: NodeId(1), reason: PeerFault::InvalidSnapshot };
-    assert_eq!(servers.take_notices(3).pop(), Some(dropped));
+    let reason = Sum::default().restore(&mut b"short"[..].into()).unwrap_err().what;
+    let notices = servers.take_notices(3);
+    assert!(notices.ends_with(&[Notice::SnapshotNotRestored { index: LogIndex(50), reason }, dropped]), "{notices:?}");
     assert_eq!((servers[3].machine().unwrap().sum, servers[3].status().snapshot_index), (3, LogIndex(0)));
     // The state 7 with the digest of the state 0.
     receive(&mut servers[3], forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));

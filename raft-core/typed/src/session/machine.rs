@@ -221,7 +221,7 @@ impl SessionTable {
     }
 
     /// Returns a copy in which all replies are discarded.
-    fn without_replies(&self) -> Self {
+    pub(crate) fn without_replies(&self) -> Self {
         let mut table = self.clone();
         for session in table.open.values_mut().filter(|session| session.reply_bytes > 0) {
             Arc::make_mut(session).limit_replies(0, None);
