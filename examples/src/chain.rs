@@ -174,6 +174,18 @@ fn inspect(dir: &Path) -> Result<Inspection, ChainError> {
 
 fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(), ChainError> {
     let inspection = inspect(dir)?;
+    let printed = print_blocks(&inspection, range, output);
+    match printed {
+        // The exit code must report damage also if nobody reads the output (fault C7).
+        Ok(()) | Err(ChainError::OutputEnded) if !inspection.is_intact() => Err(ChainError::Invalid(format!(
+            "{} is damaged, and blocks may be missing. For details: raftkv chain verify",
+            dir.display()
+        ))),
+        printed => printed,
+    }
+}
+
+fn print_blocks(inspection: &Inspection, range: HeightRange, output: ChainOutputFormat) -> Result<(), ChainError> {
     let (from, to) = (LogIndex(range.from), LogIndex(range.to));
     let mut out = buffered_stdout();
     let mut print = |line: String| {
@@ -181,36 +193,33 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
     };
     let skipped = skipped_blocks(inspection.snapshot(), inspection.blocks(LogIndex(1), to).map_while(Result::ok));
     let mut next = from;
-    let mut is_complete = inspection.is_intact();
+    let mut is_complete = true;
     for block in inspection.blocks(from, to) {
         let block = block.map_err(|error| ChainError::Invalid(error.to_string()))?;
         if next < block.height {
-            is_complete &= print_gap(&inspection, next, block.height.prev(), output, &mut print)?;
+            is_complete &= print_gap(inspection, next, block.height.prev(), output, &mut print)?;
         }
         next = block.height.next();
         print(marked(&block, inspection.is_committed(block.height), skipped.contains(&block.height), output))?;
     }
     let snapshot = inspection.snapshot().map_or(LogIndex(0), |meta| meta.last_included_index);
     if next <= snapshot.min(to) {
-        is_complete &= print_gap(&inspection, next, snapshot, output, &mut print)?;
+        is_complete &= print_gap(inspection, next, snapshot, output, &mut print)?;
         next = snapshot.next();
     }
-    if !check_output(out.flush()) {
+    if !check_output(out.flush()) && is_complete {
         return Err(ChainError::OutputEnded);
     }
     if next == from {
-        print_note(&format!("there is no block from {from} on: the last block is {}", last_block(&inspection)));
+        print_note(&format!("there is no block from {from} on: the last block is {}", last_block(inspection)));
     } else {
         print_note(block_text::ONLY_REQUESTS);
     }
-    match (is_complete, inspection.is_intact()) {
-        (true, _) => Ok(()),
-        (false, true) => Err(ChainError::Invalid("the output does not have all data of this server".into())),
-        (false, false) => Err(ChainError::Invalid(format!(
-            "{} is damaged, and blocks may be missing. For details: raftkv chain verify",
-            dir.display()
-        ))),
+    // Damage explains the missing data, and the caller reports it.
+    if is_complete || !inspection.is_intact() {
+        return Ok(());
     }
+    Err(ChainError::Invalid("the output does not have all data of this server".into()))
 }
 
 fn marked(block: &FoundBlock, is_committed: bool, is_skipped: bool, output: ChainOutputFormat) -> String {

@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 
 use crate::common::lines::Line;
 use crate::common::options::{SharedArgs, TlsArgs, UserArgs};
-use crate::common::terminal::{CommandInput, print_bytes, print_client_log, print_error, print_line};
+use crate::common::terminal::{CommandInput, is_output_incomplete, print_bytes, print_client_log, print_error, print_line};
 use crate::common::values::time;
 use command::{ClientCommand, UsageError};
 use execute::{CommandOutput, CommandSource, Console, Exit, RawOutput, execute_in};
@@ -156,6 +156,7 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     while let Some(line) = input.next_line()? {
         let parsed = ClientCommand::parse_line(&line);
         let Some(exit) = run_line(args, &runtime, &mut client, input.source(), &line, parsed) else { break };
+        let exit = if is_output_incomplete() { Exit::Failed } else { exit };
         if exit != Exit::Ok && !input.is_terminal() {
             first_failure = if first_failure == Exit::Ok { exit } else { first_failure };
             if !args.keep_going {
@@ -166,7 +167,8 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     Ok(first_failure)
 }
 
-/// Returns `None` if the client is to end.
+/// Returns `None` for the command `exit`. A reader that closes the pipe changes neither the exit code nor the rest of a
+/// script, which may have writes (fault C7).
 fn run_line(
     args: &ClientArgs,
     runtime: &Runtime,
@@ -181,7 +183,10 @@ fn run_line(
         Ok(Some(ClientCommand::Exit)) => return None,
         Ok(Some(ClientCommand::Help(page))) if args.output == ClientOutputFormat::Repr => {
             match page.text(FAULT_HELP, FAULT_HELP) {
-                Ok(text) => return print_line(&text).then_some(Exit::Ok),
+                Ok(text) => {
+                    print_line(&text);
+                    return Some(Exit::Ok);
+                }
                 Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(&line.bytes), &error),
             }
         }
@@ -189,37 +194,25 @@ fn run_line(
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(&line.bytes), &error),
     };
     let output = output.located(line);
-    let is_printed = print_output(args, &output);
-    let exit = if args.raw && output.raw == RawOutput::Missing { Exit::Missing } else { output.exit };
-    is_printed.then_some(exit)
+    print_output(args, &output);
+    Some(if args.raw && output.raw == RawOutput::Missing { Exit::Missing } else { output.exit })
 }
 
-/// Returns whether standard output is still open.
-fn print_output(args: &ClientArgs, output: &CommandOutput) -> bool {
+fn print_output(args: &ClientArgs, output: &CommandOutput) {
     if let (Some(note), ClientOutputFormat::Repr) = (&output.note, args.output) {
         print_error(note);
     }
-    if let Some(listing) = &output.listing {
-        return if args.format() == ClientOutputFormat::Json {
-            listing.print_in(&output.json)
-        } else {
-            listing.print()
-        };
-    }
-    // Any other byte on standard output would damage the backup.
     let print = |line: &str| {
-        if args.prints_backup() {
-            print_error(line);
-            return true;
-        }
-        print_line(line)
+        // Any other byte on standard output would damage the backup.
+        if args.prints_backup() { print_error(line) } else { drop(print_line(line)) }
     };
-    match (args.format(), &output.raw) {
-        (ClientOutputFormat::Json, _) => print(&output.json.to_string()),
-        (ClientOutputFormat::Raw, RawOutput::Bytes(bytes)) => print_bytes(bytes),
-        (ClientOutputFormat::Raw, RawOutput::Missing) => true,
-        (ClientOutputFormat::Raw, RawOutput::Text) | (ClientOutputFormat::Repr, _) => {
-            output.text.is_empty() || print(&output.text)
-        }
+    match (args.format(), &output.listing, &output.raw) {
+        (ClientOutputFormat::Json, Some(listing), _) => listing.print_in(&output.json),
+        (_, Some(listing), _) => listing.print(),
+        (ClientOutputFormat::Json, None, _) => print(&output.json.to_string()),
+        (ClientOutputFormat::Raw, None, RawOutput::Bytes(bytes)) => drop(print_bytes(bytes)),
+        (ClientOutputFormat::Raw, None, RawOutput::Missing) => {}
+        _ if output.text.is_empty() => {}
+        _ => print(&output.text),
     }
 }

@@ -138,7 +138,7 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
     if failures == 0 || input.is_terminal() { Ok(()) } else { Err(format!("{failures} of the commands failed")) }
 }
 
-/// Returns `None` if the demo is to end.
+/// Returns `None` for the command `exit`. A script continues if nobody reads its output, because it may have writes.
 async fn run_line(
     line: &Line,
     console: Console,
@@ -165,7 +165,10 @@ async fn run_line(
         _ => return run_client_command(line, console, client).await,
     };
     match result {
-        Ok(text) => print_line(&text).then_some(Exit::Ok),
+        Ok(text) => {
+            print_line(&text);
+            Some(Exit::Ok)
+        }
         Err(error) => {
             print_error(&line.locate(&error));
             Some(Exit::Failed)
@@ -250,7 +253,10 @@ async fn run_client_command(line: &Line, console: Console, client: &mut KvClient
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
         Ok(Some(ClientCommand::Help(page))) => match page.text(FAULT_HELP, HELP) {
-            Ok(text) => return print_line(&text).then_some(Exit::Ok),
+            Ok(text) => {
+                print_line(&text);
+                return Some(Exit::Ok);
+            }
             Err(error) => usage_error(error),
         },
         Ok(Some(command)) => execute_in(console, client, &command).await,
@@ -270,7 +276,10 @@ async fn run_client_command(line: &Line, console: Console, client: &mut KvClient
         Some(note) => print_error(note),
         None => {}
     }
-    (output.text.is_empty() || print_line(&format!("{}{answered_by}", output.text))).then_some(output.exit)
+    if !output.text.is_empty() {
+        print_line(&format!("{}{answered_by}", output.text));
+    }
+    Some(output.exit)
 }
 
 async fn server_list(client: &mut KvClient, processes: &SharedProcesses) -> String {

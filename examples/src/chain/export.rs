@@ -45,12 +45,12 @@ pub(super) fn run(path: &Path, keys: KeyRange, as_script: bool) -> Result<(), Ch
             continue;
         };
         if !check_output(written) {
-            return Err(ChainError::OutputEnded);
+            return check_omissions(unwritable);
         }
         exported += 1;
     }
     if !check_output(out.flush()) {
-        return Err(ChainError::OutputEnded);
+        return check_omissions(unwritable);
     }
 
     if exported + temporary == 0 && keys != KeyRange::ALL {
@@ -58,6 +58,10 @@ pub(super) fn run(path: &Path, keys: KeyRange, as_script: bool) -> Result<(), Ch
     } else if as_script {
         print_note(&format!("keys in the script: {exported}; skipped because of a lease or an expiry: {temporary}"));
     }
+    check_omissions(unwritable)
+}
+
+fn check_omissions(unwritable: u64) -> Result<(), ChainError> {
     if unwritable > 0 {
         return Err(ChainError::Invalid("the script lacks the keys above: write them with their own program".into()));
     }

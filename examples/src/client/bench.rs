@@ -94,8 +94,8 @@ pub fn main(args: &BenchArgs) -> ExitCode {
 
 fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
     let runtime = crate::runtime().map_err(LoadError::Setup)?;
-    if !args.json && !print_line(&heading(args)) {
-        return Ok(Exit::Ok);
+    if !args.json {
+        print_line(&heading(args));
     }
     let generator = LoadGenerator {
         value_bytes: usize::try_from(args.size).unwrap_or(usize::MAX),

@@ -145,7 +145,12 @@ pub fn check_output(written: std::io::Result<()>) -> bool {
 
 /// The exit code of a program: never a success if its output is incomplete (fault C5).
 pub fn exit_code(code: ExitCode) -> ExitCode {
-    if IS_OUTPUT_INCOMPLETE.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }
+    if is_output_incomplete() { ExitCode::FAILURE } else { code }
+}
+
+/// Whether a write to standard output has failed for another reason than a closed pipe.
+pub(crate) fn is_output_incomplete() -> bool {
+    IS_OUTPUT_INCOMPLETE.load(Ordering::Relaxed)
 }
 
 /// Prints the error of a program, if there is one, and returns its exit code.

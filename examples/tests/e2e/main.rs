@@ -14,6 +14,7 @@ mod chain;
 mod chaos;
 mod client_ports;
 mod client_threads;
+mod closed_pipes;
 mod command_line;
 mod commands;
 mod conditions;

@@ -36,22 +36,23 @@ impl Listing {
         CommandOutput { listing: Some(self), ..output }
     }
 
-    /// Prints the lines. Returns whether standard output is still open.
-    pub(crate) fn print(&self) -> bool {
-        self.pages.iter().all(|page| print_bytes(page))
+    /// Prints the lines.
+    pub(crate) fn print(&self) {
+        print_until_failure(self.pages.iter().map(AsRef::as_ref));
     }
 
-    /// Prints the JSON of a command's output, with the items in its empty list. Returns whether standard output is
-    /// still open.
-    pub(crate) fn print_in(&self, json: &Json) -> bool {
+    /// Prints the JSON of a command's output, with the items in its empty list.
+    pub(crate) fn print_in(&self, json: &Json) {
         let line = json.to_string();
-        let Some((before, after)) = line.split_once("[]") else { return print_line(&line) };
-        let mut pages = self.pages.iter().filter(|page| !page.is_empty());
+        let Some((before, after)) = line.split_once("[]") else {
+            print_line(&line);
+            return;
+        };
+        let mut pages = self.pages.iter().map(AsRef::as_ref).filter(|page| !page.is_empty());
         let first = pages.next().and_then(|page| page.strip_prefix(b",")).unwrap_or_default();
-        print_bytes(format!("{before}[").as_bytes())
-            && print_bytes(first)
-            && pages.all(|page| print_bytes(page))
-            && print_line(&format!("]{after}"))
+        if print_until_failure([before.as_bytes(), b"[", first].into_iter().chain(pages)) {
+            print_line(&format!("]{after}"));
+        }
     }
 
     /// Returns the lines without the final line break.
@@ -60,4 +61,9 @@ impl Listing {
         text.pop();
         text
     }
+}
+
+/// Returns whether all parts were printed.
+fn print_until_failure<'a>(mut parts: impl Iterator<Item = &'a [u8]>) -> bool {
+    parts.all(print_bytes)
 }

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use tokio::time::sleep;
 
 use super::keys::{acknowledged, hint, meta_json, with_hint};
-use super::{CommandOutput, CommandResult, Console, Exit, Listing, merged};
+use super::{CommandOutput, CommandResult, CommandSource, Console, Exit, Listing, merged};
 use crate::client::{ClientOutputFormat, raw};
 use crate::common::block_text::literal;
 use crate::common::signals::interruptible;
@@ -32,7 +32,7 @@ pub(super) async fn watch(
     }
     let printing = async {
         print_error(&format!("watch: from revision {}; Ctrl-C ends it", watch.next_revision()));
-        print_events(&mut watch, limit, console.format).await
+        print_events(&mut watch, limit, console).await
     };
     let next = tokio::select! {
         next = interruptible(printing) => next.transpose()?,
@@ -49,7 +49,10 @@ pub(super) async fn watch(
 }
 
 /// Ends with the revision that reaches the limit, or when nobody reads the output. Returns the next revision.
-async fn print_events(watch: &mut KeyWatch, mut limit: u64, format: ClientOutputFormat) -> Result<u64, KvError> {
+async fn print_events(watch: &mut KeyWatch, mut limit: u64, console: Console) -> Result<u64, KvError> {
+    let Console { source, format, .. } = console;
+    // The next command of a script must not run before the changes that the script waits for.
+    let is_awaited = source == CommandSource::Script && limit < u64::MAX;
     loop {
         let events = match watch.next().await {
             Ok(events) => events,
@@ -68,7 +71,8 @@ async fn print_events(watch: &mut KeyWatch, mut limit: u64, format: ClientOutput
             };
             let is_printed = print_bytes(&revision.iter().flat_map(lines).collect::<Vec<_>>());
             limit = limit.saturating_sub(revision.len() as u64);
-            if let Some(last) = revision.last().filter(|_| limit == 0 || !is_printed) {
+            let has_ended = limit == 0 || !(is_printed || is_awaited);
+            if has_ended && let Some(last) = revision.last() {
                 return Ok(last.revision.saturating_add(is_printed.into()));
             }
         }
