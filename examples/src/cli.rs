@@ -46,6 +46,7 @@ impl Program {
     pub fn run(self) -> ExitCode {
         // These child processes are not subcommands, because the completion scripts would offer them even if they were hidden.
         let code = match std::env::args_os().nth(1) {
+            Some(first) if first == watchdog::guard::ARGUMENT => watchdog::guard::main(std::env::args().skip(2)),
             Some(first) if first == watchdog::ARGUMENT => watchdog::main(std::env::args().skip(2)),
             Some(first) if first == watchdog::LAUNCH => watchdog::launch(std::env::args().skip(2)),
             Some(first) if first == processes::SERVE => processes::serve(std::env::args().skip(2)),

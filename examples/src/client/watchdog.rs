@@ -5,10 +5,17 @@
 //! [`Order`]s and receives [`Report`]s, as lines of JSON on a socket. This file has the client's side, and
 //! `supervisor.rs` has the watchdog's.
 //!
-//! If the watchdog fails, the client kills the command's process group, so the command must not run before the client
-//! knows that group. The group has no id until its process exists. The process therefore begins as a *launcher*, which
-//! suspends itself. The watchdog reports it, and resumes it once the client has sent a deadline. The launcher then
-//! replaces itself with the command, or gives up if the watchdog has ended.
+//! The client starts the watchdog through a [`guard`], which kills the command if the watchdog is killed:
+//!
+//! ```text
+//!   client ── guard ── watchdog ── command
+//! ```
+//!
+//! The guard finds the command only on Linux, and may be killed too. So the client also kills the command's process
+//! group if the watchdog fails, and the command must not run before the client knows that group. The group has no id
+//! until its process exists. The process therefore begins as a *launcher*, which suspends itself. The watchdog reports
+//! it, and resumes it once the client has sent a deadline. The launcher then replaces itself with the command, or gives
+//! up if the watchdog has ended.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -22,6 +29,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use crate::common::system::{self, Signal};
 use crate::common::terminal::print_error;
 
+pub(crate) mod guard;
 mod supervisor;
 
 pub(crate) use supervisor::main;
@@ -37,7 +45,7 @@ pub(crate) const NOT_STARTED: u8 = 127;
 
 /// The client's handle of a watchdog. Dropping it ends the watchdog, and kills the command unless that has finished.
 pub(crate) struct Watchdog {
-    process: Child,
+    guard: Child,
     orders: File,
     reports: UnboundedReceiver<Report>,
     /// The id of the program and of its process group, until the program has ended.
@@ -75,11 +83,11 @@ impl Watchdog {
         has_input: bool,
     ) -> io::Result<Self> {
         let mut command = system::this_program()?;
-        command.args([ARGUMENT, program]).args(arguments).envs(variables);
+        command.args([guard::ARGUMENT, program]).args(arguments).envs(variables);
         // In a group of its own, it receives neither Ctrl-C nor Ctrl-Z.
-        let (process, orders) = system::spawn_with_socket(command, has_input)?;
+        let (guard, orders) = system::spawn_with_socket(command, guard::NAME, has_input)?;
         let (sender, reports) = unbounded_channel();
-        let mut watchdog = Self { process, orders, reports, program: None, has_finished: false };
+        let mut watchdog = Self { guard, orders, reports, program: None, has_finished: false };
         let mut received = receive(watchdog.orders.try_clone()?);
         // The watchdog counts from the moment at which it reads an order, so a slow start would extend the deadline.
         let Some(Report::Started(id)) = received.next() else {
@@ -122,13 +130,13 @@ impl Watchdog {
 impl Drop for Watchdog {
     fn drop(&mut self) {
         if !self.has_finished {
-            // A watchdog that hangs still has all descendants. If it was killed, only those of the program can be
-            // found.
-            for root in self.program.into_iter().chain([self.process.id()]) {
+            // The guard has all descendants, including a watchdog that hangs. If the guard was killed, only those of
+            // the program can be found.
+            for root in self.program.into_iter().chain([self.guard.id()]) {
                 system::signal_descendants(root, self.program, Some(Signal::Kill));
             }
         }
-        let _ = self.process.kill().and_then(|()| self.process.wait());
+        let _ = self.guard.kill().and_then(|()| self.guard.wait());
     }
 }
 

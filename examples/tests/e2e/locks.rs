@@ -199,6 +199,79 @@ fn the_command_is_stopped_if_its_watchdog_is_killed() {
     wait_until("the command to end", || !is_running(&pid));
 }
 
+/// Returns a field of a process, such as `ppid`.
+#[cfg(target_os = "linux")]
+fn field(pid: &str, name: &str) -> String {
+    run_program(Command::new("ps").args(["-o", &format!("{name}="), "-p", pid]), "").code(0).stdout.trim().into()
+}
+
+/// Starts a client whose shell has a [`STUBBORN`] descendant. Returns the client, and the ids of the client, the guard,
+/// the watchdog, the shell and that descendant.
+#[cfg(target_os = "linux")]
+fn start_with_ids(cluster: &Cluster) -> (Process, [String; 5]) {
+    let holder = start_lock(cluster, "1h", &format!("echo $$; {STUBBORN}"));
+    let shell = first_line(&holder);
+    let descendant = wait_for("the descendant", || holder.output().get(1).cloned());
+    let watchdog = field(&shell, "ppid");
+    let ids = [holder.child.id().to_string(), field(&watchdog, "ppid"), watchdog, shell, descendant];
+    assert_eq!(field(&ids[1], "ppid"), ids[0]);
+    (holder, ids)
+}
+
+/// Suspends the processes first, so that none can react to the end of another.
+#[cfg(target_os = "linux")]
+fn kill_together(ids: &[&str]) {
+    crate::support::run("kill", &format!("-STOP {}", ids.join(" ")));
+    wait_until("the suspension", || ids.iter().all(|id| field(id, "stat").starts_with('T')));
+    // The end of one may resume the others, which may then exit before their own signal.
+    run_program(Command::new("kill").arg("-KILL").args(ids), "");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn no_process_of_the_command_survives_a_kill_by_name() {
+    let cluster = Cluster::start(1);
+    let (_holder, ids) = start_with_ids(&cluster);
+    let [client, _, watchdog, shell, descendant] = &ids;
+    let has_name = |id: &&String| ["comm", "args"].iter().any(|name| field(id, name).contains("raftkv"));
+    assert_eq!(Vec::from_iter(ids.iter().filter(has_name)), [client, watchdog]);
+    kill_together(&[watchdog, client]);
+    wait_until("the command to end", || !is_running(shell) && !is_running(descendant));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_program_ends_if_the_client_and_both_helpers_are_killed() {
+    let cluster = Cluster::start(1);
+    let (_holder, [client, guard, watchdog, shell, descendant]) = start_with_ids(&cluster);
+    kill_together(&[&watchdog, &guard, &client]);
+    wait_until("the program to end", || !is_running(&shell));
+    // Nobody is left to kill the shell's group and the descendant.
+    run_program(Command::new("kill").args(["-KILL", "--", &format!("-{shell}"), &descendant]), "");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_exit_code_is_passed_on_although_the_parent_ignores_sigchld() {
+    let cluster = Cluster::start(1);
+    for code in [0, 3] {
+        let line = format!("env --ignore-signal=CHLD client --timeout 60s lock job -- sh -c 'exit {code}'");
+        crate::command_line::shell(&cluster, &line).code(code);
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_program_may_use_huge_pages() {
+    let cluster = Cluster::start(1);
+    let show = ["grep", "THP_enabled", "/proc/self/status"];
+    // This test has our allocator too, so its children would inherit the ban.
+    nix::sys::prctl::set_thp_disable(false).unwrap();
+    let without_lock = run_program(Command::new(show[0]).args(&show[1..]), "").code(0).stdout;
+    let with_lock = cluster.client(1, &[&["-o", "repr", "lock", "job", "--"], &show[..]].concat()).code(0).stdout;
+    assert_eq!(with_lock, without_lock);
+}
+
 #[test]
 #[cfg(target_os = "linux")]
 fn a_standby_takes_over_although_its_program_was_replaced() {

@@ -137,7 +137,7 @@ impl Program {
                         Some(code) if Instant::now() < deadline => Ok(code),
                         // This process was suspended, and the watchdog has killed the program.
                         Some(_) => Err(lease_lost()),
-                        None => Err("its watchdog process has failed, so processes outside its group may still run".into()),
+                        None => Err("its watchdog process has failed".into()),
                     };
                 }
                 signal = signals.next() => self.forward(signal),

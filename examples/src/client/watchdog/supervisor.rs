@@ -200,7 +200,7 @@ static HAS_ORPHAN_ENDED: AtomicBool = AtomicBool::new(false);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The time for killed processes to end before the next search.
-const KILL_INTERVAL: Duration = Duration::from_millis(2);
+pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The time for which we wait for a process or an order that may be about to appear.
 const SETTLE_TIME: Duration = Duration::from_millis(100);

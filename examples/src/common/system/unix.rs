@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use nix::sys::signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTIN, SIGTTOU, SigSet};
@@ -65,14 +66,19 @@ pub(crate) fn kill_this_process() -> ! {
 /// Starts a program in a process group of its own, which receives neither Ctrl-C nor Ctrl-Z. The group has the id of
 /// the process.
 pub(crate) fn spawn_group(command: &mut Command) -> io::Result<Child> {
+    // If our parent ignores SIGCHLD, so do we, and the system then discards the exit status of each child. Any handler
+    // ends that, and the child begins with the default action. Restoring that action here would need `unsafe`.
+    static CATCH: Once = Once::new();
+    CATCH.call_once(|| drop(signal_hook::flag::register(signal_hook::consts::SIGCHLD, Arc::default())));
     command.process_group(0).spawn()
 }
 
-/// Like [`spawn_group`], but also returns a socket whose other end the program gets from [`parent_socket`].
+/// Like [`spawn_group`], but also returns a socket whose other end the program gets from [`parent_socket`]. The
+/// program's command line begins with `name` instead of its path.
 ///
 /// The socket takes the place of the program's standard input. If `has_input` is set, our own standard input is sent
 /// through it.
-pub(crate) fn spawn_with_socket(mut command: Command, has_input: bool) -> io::Result<(Child, File)> {
+pub(crate) fn spawn_with_socket(mut command: Command, name: &str, has_input: bool) -> io::Result<(Child, File)> {
     let (ours, theirs) = UnixStream::pair()?;
     // A program that is suspended must not block this process once the socket is full.
     ours.set_write_timeout(Some(Duration::from_millis(10)))?;
@@ -84,7 +90,7 @@ pub(crate) fn spawn_with_socket(mut command: Command, has_input: bool) -> io::Re
         attached.push(SendAncillaryMessage::ScmRights(&descriptors));
     }
     sendmsg(&ours, &[IoSlice::new(&[0])], &mut attached, SendFlags::empty())?;
-    let child = spawn_group(command.stdin(OwnedFd::from(theirs)))?;
+    let child = spawn_group(command.arg0(name).stdin(OwnedFd::from(theirs)))?;
     Ok((child, OwnedFd::from(ours).into()))
 }
 
@@ -148,18 +154,20 @@ pub(crate) fn set_suspended(child: &Child, is_suspended: bool) {
 }
 
 /// Suspends this process, and replaces it with a program once it is resumed. Returns only if that fails, or if the
-/// process `parent` has ended.
+/// process `parent` has ended. On Linux, the program is killed when that process ends.
 pub(crate) fn exec_when_resumed(command: &mut Command, parent: u32) -> io::Error {
-    // The end of the parent could resume this process, which must not be taken for its order.
-    signal_at_end_of_parent(Some(process::Signal::KILL));
+    // The end of the parent could resume this process, which must not be taken for its order. The setting outlasts
+    // `exec`.
+    signal_at_end_of_parent(process::Signal::KILL);
     let has_parent = || std::os::unix::process::parent_id() == parent;
     if has_parent()
         && let Err(error) = kill_process(getpid(), process::Signal::STOP)
     {
         return error.into();
     }
-    // The setting would outlast `exec`. From here on, the watchdog ends the program.
-    signal_at_end_of_parent(None);
+    // Our allocator has turned off transparent huge pages, and that setting would outlast `exec` too.
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::prctl::set_thp_disable(false);
     if has_parent() { command.exec() } else { io::Error::other("the watchdog has ended") }
 }
 
@@ -173,14 +181,22 @@ pub(crate) fn wait_until_suspended(child: &Child) {
 /// Resumes this process if it is suspended when its parent ends. POSIX does that by itself, unless a process of the same
 /// session adopts this one, as in a container.
 pub(crate) fn resume_without_parent() {
-    signal_at_end_of_parent(Some(process::Signal::CONT));
+    signal_at_end_of_parent(process::Signal::CONT);
 }
 
 /// Asks for a signal when the thread that has started this process ends. Only Linux offers that.
-fn signal_at_end_of_parent(signal: Option<process::Signal>) {
+fn signal_at_end_of_parent(signal: process::Signal) {
     cfg_select! {
-        target_os = "linux" => { let _ = process::set_parent_process_death_signal(signal); }
+        target_os = "linux" => { let _ = process::set_parent_process_death_signal(Some(signal)); }
         _ => { let _ = signal; }
+    }
+}
+
+/// Sets the name by which `pkill` and `killall` find this process. Only Linux offers that.
+pub(crate) fn set_name(name: &str) {
+    cfg_select! {
+        target_os = "linux" => { let _ = std::ffi::CString::new(name).map(|name| nix::sys::prctl::set_name(&name)); }
+        _ => { let _ = name; }
     }
 }
 

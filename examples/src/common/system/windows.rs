@@ -36,7 +36,7 @@ pub(crate) fn spawn_group(command: &mut Command) -> io::Result<Child> {
     command.creation_flags(CREATE_NEW_PROCESS_GROUP).spawn()
 }
 
-pub(crate) fn spawn_with_socket(_: Command, _: bool) -> io::Result<(Child, File)> {
+pub(crate) fn spawn_with_socket(_: Command, _: &str, _: bool) -> io::Result<(Child, File)> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -76,6 +76,8 @@ pub(crate) const fn user_id() -> Option<u32> {
 }
 
 pub(crate) const fn resume_without_parent() {}
+
+pub(crate) const fn set_name(_: &str) {}
 
 pub(crate) const fn ending_signal(_: ExitStatus) -> Option<i32> {
     None
