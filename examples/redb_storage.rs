@@ -8,7 +8,7 @@
 //! transaction. `tests/applications/redb_storage.rs` shows how to check a storage with the conformance suite.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -23,12 +23,22 @@ const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("raft");
 pub(crate) struct Redb(pub(crate) Database);
 
 impl Redb {
-    /// Creates the file and its directories if they do not exist.
+    /// Creates the file and its directories if they do not exist. Only their owner can use them, because the log has
+    /// all data.
     fn open(path: &Path) -> Result<Self, redb::Error> {
         let path = std::path::absolute(path)?;
         let dirs = path.ancestors().skip(1);
         let missing_dirs = dirs.clone().take_while(|dir| !dir.exists()).count();
-        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        let mut new_dir = DirBuilder::new();
+        let mut new_file = File::options();
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+            new_dir.mode(0o700);
+            new_file.mode(0o600);
+        }
+        path.parent().map_or(Ok(()), |dir| new_dir.recursive(true).create(dir))?;
+        new_file.create(true).append(true).open(&path)?;
         let backend = Self(Database::create(&path)?);
         // redb syncs only the file, but a power failure can undo a new name until its directory is synced too.
         // `File::open` can't open a directory on Windows.

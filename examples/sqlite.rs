@@ -12,7 +12,7 @@
 //! To begin with an existing file instead, import it on server 1. The others then wait until you add them:
 //!
 //! ```sh
-//! mkdir -p data/sqlite-1 && sqlite3 existing.db '.backup data/sqlite-1/data.db'
+//! (umask 077 && mkdir -p data/sqlite-1 && sqlite3 existing.db '.backup data/sqlite-1/data.db')
 //! cargo run --features sqlite --example sqlite 1 import
 //! cargo run --features sqlite --example sqlite 1
 //! cargo run --features sqlite --example sqlite 2 join      # waits for: curl localhost:7511/members/2 -X PUT
@@ -213,8 +213,12 @@ impl Sqlite {
 
 impl Writer {
     fn open(dir: &Path) -> Result<Self, Cause> {
-        fs::create_dir_all(dir)?;
+        create_private_dir(dir)?;
         finish_restore(dir)?;
+        // SQLite would let everybody read a new database, and it gives the WAL the same permissions.
+        if !dir.join("data.db").try_exists()? {
+            create_private_file(&dir.join("data.db"))?;
+        }
         let mut writer = Connection::open(dir.join("data.db"))?;
         // A commit does not wait for the disk: the log has the statements until `flush`.
         writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA fullfsync=ON")?;
@@ -352,7 +356,7 @@ fn write_copy(
     snapshot: &mut dyn Read,
     metadata_rows: impl Iterator<Item = MetadataRow>,
 ) -> Result<(), Cause> {
-    let mut file = File::create(path)?;
+    let mut file = create_private_file(path)?;
     let mut chunk = Vec::new();
     while snapshot.take(SYNC_EVERY_BYTES).read_to_end(&mut chunk)? > 0 {
         file.write_all(&chunk)?;
@@ -366,6 +370,22 @@ fn write_copy(
     copy.execute_batch(&format!("BEGIN; {CREATE_METADATA_TABLE}; DELETE FROM raft_records"))?;
     commit_with(&copy, metadata_rows)?;
     Ok(file.sync_all()?)
+}
+
+/// Creates a file that only its owner can use. On Windows, it inherits the permissions of its directory.
+fn create_private_file(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).create_new(true).open(path)
+}
+
+/// Like [`create_private_file`], for a directory and its parents, unless they exist.
+fn create_private_dir(path: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)
 }
 
 /// Replaces the database by `restored.db`, if a restore has left that file. It is safe to repeat after a crash.

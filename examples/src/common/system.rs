@@ -17,9 +17,9 @@ pub(crate) use descendants::{adopt_orphans, signal_descendants};
 pub use os::raise_open_files_max;
 pub(crate) use os::{
     address_space_max, block_stop_signals, check_signals, ending_signal, exec_when_resumed, fail_background_reads,
-    group_exists, is_in_foreground, kill_this_process, on_hangup, parent_socket, private_file, report_ready,
-    resume_without_parent, set_name, set_suspended, signal_group, spawn_group, spawn_with_socket, stdout_file, stop_signals,
-    user_id, wait_for_any_child, wait_until_suspended,
+    group_exists, is_in_foreground, kill_this_process, on_hangup, parent_socket, private_dir, private_file,
+    report_ready, resume_without_parent, set_name, set_suspended, signal_group, spawn_group, spawn_with_socket,
+    stdout_file, stop_signals, user_id, wait_for_any_child, wait_until_suspended,
 };
 pub(crate) use usage::{cpu_time, memory_bytes, resident_bytes};
 

@@ -6,7 +6,6 @@
 //! A server ends with its input, so it does not outlive a demo that is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -255,8 +254,9 @@ impl ServerProcesses {
     }
 
     fn spawn(&self, id: u16) -> std::io::Result<Child> {
-        std::fs::create_dir_all(&self.data_dir)?;
-        let log: File = OpenOptions::new().create(true).append(true).open(self.log(id))?;
+        system::private_dir().recursive(true).create(&self.data_dir)?;
+        // A log names keys and users.
+        let log = system::private_file().create(true).append(true).open(self.log(id))?;
         let mut command = system::this_program()?;
         command
             .args([SERVE, &id.to_string()])

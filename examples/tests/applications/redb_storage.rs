@@ -54,6 +54,16 @@ async fn a_cluster_on_redb_survives_its_leader_and_grows() {
     }
 }
 
+#[tokio::test]
+#[cfg(unix)]
+async fn n11_only_the_owner_can_read_the_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let raft = redb_storage::start(RaftOptions::new(1, [(1, "one")]), dir.path().join("a/b"), Network::default());
+    raft.await.unwrap().shutdown().await.unwrap();
+    let mode = |name| std::os::unix::fs::MetadataExt::mode(&dir.path().join(name).metadata().unwrap()) & 0o777;
+    assert_eq!(["a", "a/b", "a/b/1.redb"].map(mode), [0o700, 0o700, 0o600]);
+}
+
 async fn remove_leader(servers: &mut Vec<Raft<Counter>>) -> Raft<Counter> {
     let leads = |raft: &Raft<Counter>| raft.status().borrow().as_ref().unwrap().role == RoleName::Leader;
     let find = async {
@@ -80,6 +90,8 @@ async fn d4_the_names_of_a_new_file_and_its_new_directories_are_synced() {
     let mut operations = trace.take();
     // The writes and syncs of the file itself are up to redb.
     operations.retain(|operation| operation.starts_with("create") || !operation.ends_with("1.redb"));
+    // redb opens the new file with the same flag that has created it.
+    operations.dedup();
     let created = ["mkdir data", "mkdir data/redb", "create data/redb/1.redb"];
     assert_eq!(operations, [created, ["sync data/redb", "sync data", "sync ."]].concat());
 }

@@ -297,6 +297,19 @@ fn d4_each_step_of_a_restore_is_synced_before_the_next() {
 }
 
 #[test]
+#[cfg(unix)]
+fn n11_only_the_owner_can_read_the_database_before_and_after_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let mode = |name| std::os::unix::fs::MetadataExt::mode(&dir.path().join(name).metadata().unwrap()) & 0o777;
+    let modes = || ["db", "db/data.db", "db/data.db-wal", "db/data.db-shm"].map(mode);
+    let mut sqlite = Sqlite::open(&dir.path().join("db")).unwrap();
+    commit_value(&mut sqlite, 1);
+    assert_eq!(modes(), [0o700, 0o600, 0o600, 0o600]);
+    restore_value(&mut sqlite, &snapshot_with_value(7), 7);
+    assert_eq!(modes(), [0o700, 0o600, 0o600, 0o600]);
+}
+
+#[test]
 fn s12_a_full_database_is_not_a_reply() {
     let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a)"]);
     sqlite.connection().unwrap().execute_batch("PRAGMA max_page_count=10").unwrap();

@@ -70,3 +70,14 @@ fn the_demo_names_the_data_directory_if_it_has_files_of_another_cluster() {
     run_program(&mut cluster.demo_command(), "").code(0);
     run_program(cluster.demo_command().arg("--servers=5"), "").code(1).logs("use --servers 3, or another --data-dir");
 }
+
+#[test]
+fn n11_only_the_owner_can_use_the_files_of_the_demo() {
+    let cluster = Cluster::new(1);
+    let script = "umask 0; raftkv demo --servers 1 --base-port $RAFT_BASE_PORT < /dev/null >&2 && find data";
+    let all = crate::command_line::shell(&cluster, script).code(0).prints("data/server-1.log").stdout;
+    for name in all.lines() {
+        let metadata = cluster.dir.path().join(name).metadata().unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&metadata) & 0o077, 0, "{name}");
+    }
+}

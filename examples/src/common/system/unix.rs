@@ -1,10 +1,10 @@
 //! Signals, terminals and limits on Linux and macOS.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -235,6 +235,13 @@ pub(crate) fn stdout_file() -> io::Result<File> {
 /// Returns options with which only the owner can use a new file.
 pub(crate) fn private_file() -> OpenOptions {
     File::options().mode(0o600).clone()
+}
+
+/// Returns a builder with which only the owner can use a new directory.
+pub(crate) fn private_dir() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    builder.mode(0o700);
+    builder
 }
 
 /// Returns the limit of this process's virtual memory in bytes, if it has one.

@@ -1,7 +1,7 @@
 //! Windows has no signals between processes, no job control, and no limits per process. `unix.rs` says what each item
 //! does.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::windows::io::AsHandle as _;
 use std::os::windows::process::CommandExt as _;
@@ -96,6 +96,10 @@ pub(crate) fn stdout_file() -> io::Result<File> {
 /// A new file inherits the permissions of its directory.
 pub(crate) fn private_file() -> OpenOptions {
     File::options()
+}
+
+pub(crate) fn private_dir() -> DirBuilder {
+    DirBuilder::new()
 }
 
 pub(crate) const fn address_space_max() -> Option<u64> {
