@@ -17,6 +17,7 @@ use crate::server::{self, ServerArgs};
 
 pub(crate) mod environment;
 mod etcd_options;
+mod secrets;
 mod settings;
 
 /// An executable of this crate.
@@ -50,7 +51,7 @@ impl Program {
             Some(first) if first == watchdog::ARGUMENT => watchdog::main(std::env::args().skip(2)),
             Some(first) if first == watchdog::LAUNCH => watchdog::launch(std::env::args().skip(2)),
             Some(first) if first == processes::SERVE => processes::serve(std::env::args().skip(2)),
-            _ => self.run_subcommand().unwrap_or_else(|error| without_private_key(error).exit()),
+            _ => self.run_subcommand().unwrap_or_else(|error| explain(secrets::without_private_key(error)).exit()),
         };
         exit_code(code)
     }
@@ -61,7 +62,7 @@ impl Program {
         let mut root = self.command();
         shell::move_options_forward(&root, &mut arguments);
         root = settings::resolve(root, &arguments)?;
-        let matches = root.clone().try_get_matches_from(arguments).map_err(explain)?;
+        let matches = root.clone().try_get_matches_from(arguments)?;
         let (path, matches) = innermost(&matches);
         let typed = self.typed(&path);
         Ok(match path.as_str() {
@@ -123,7 +124,8 @@ fn parsed<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, clap::Error> {
     A::from_arg_matches(matches)
 }
 
-/// Explains `raftkv get 1`, `raftkv --servers 5`, `server 1 certs`, `server 1 5` and the options of etcd.
+/// Explains `raftkv get 1`, `raftkv --servers 5`, `server 1 certs`, `server 1 5` and the options of etcd. Keeps
+/// passwords out of the message.
 fn explain(error: clap::Error) -> clap::Error {
     let context = |kind| error.get(kind).map(ToString::to_string);
     let is_first_argument = context(ContextKind::Usage).is_some_and(|usage| usage.ends_with("raftkv <COMMAND>"));
@@ -139,25 +141,17 @@ fn explain(error: clap::Error) -> clap::Error {
         (Some("certs"), _) if is_surplus => {
             "certs comes first, without an id: write certs DIR, and then the options\n".into()
         }
+        (_, Some(_)) if is_first_argument => {
+            "the command comes first: write demo, server, client or chain before the options\n".into()
+        }
+        (_, Some(option)) if let Some(advice) = etcd_advice(&error, &option) => advice + "\n",
+        _ if let Some(message) = secrets::message_without_password(&error) => message + "\n",
         (Some(word), _) if is_surplus => {
             format!("unexpected argument {word}: a server takes one id, and options such as --servers 5\n")
         }
-        (_, Some(option)) if is_first_argument => {
-            format!("the command comes first: write demo, server, client or chain before {option}\n")
-        }
-        (_, Some(option)) if let Some(advice) = etcd_advice(&error, &option) => advice + "\n",
         _ => return error,
     };
     clap::Error::raw(error.kind(), message)
-}
-
-/// Replaces an error that repeats a private key. On the command line, its leading hyphens make it an unknown option.
-fn without_private_key(error: clap::Error) -> clap::Error {
-    if !error.to_string().contains("PRIVATE KEY") {
-        return error;
-    }
-    let message = "an option contains a private key, which is not shown: give the path of a file, not its contents\n";
-    clap::Error::raw(ErrorKind::InvalidValue, message)
 }
 
 /// Returns the advice for an option that the subcommand lacks, but etcd or `etcdctl` has.

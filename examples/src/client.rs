@@ -10,16 +10,20 @@ use raft_net_tcp::{ClientOptions, GroupId};
 use tokio::runtime::Runtime;
 
 use crate::common::lines::Line;
-use crate::common::options::{SharedArgs, TlsArgs, UserArgs};
-use crate::common::terminal::{CommandInput, is_output_incomplete, print_bytes, print_client_log, print_error, print_line};
+use crate::common::options::{SharedArgs, TlsArgs};
+use crate::common::terminal::{
+    CommandInput, is_output_incomplete, print_bytes, print_client_log, print_error, print_line,
+};
 use crate::common::values::time;
 use command::{ClientCommand, UsageError};
 use execute::{CommandOutput, CommandSource, Console, Exit, RawOutput, execute_in};
+use login::UserArgs;
 
 pub mod bench;
 pub mod command;
 pub mod execute;
 pub mod load_generator;
+mod login;
 mod raw;
 pub(crate) mod shell;
 pub(crate) mod watchdog;
@@ -136,9 +140,11 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let mut client = KvClient::new(args.shared.client(id, options)?);
     let runtime = crate::runtime()?;
     print_client_log();
-    if let Err(error) = runtime.block_on(args.login.log_in(&mut client)) {
+    if let Some(login) = args.login.read()?
+        && let Err(error) = runtime.block_on(login.log_in(&mut client))
+    {
         let mut output = runtime.block_on(execute::failed(&mut client, "login", error));
-        if let (Exit::Failed, Some(hint)) = (output.exit, args.login.login_hint()) {
+        if let (Exit::Failed, Some(hint)) = (output.exit, login.hint()) {
             output = output.with_hint(hint);
         }
         print_output(args, &output);
@@ -204,7 +210,11 @@ fn print_output(args: &ClientArgs, output: &CommandOutput) {
     }
     let print = |line: &str| {
         // Any other byte on standard output would damage the backup.
-        if args.prints_backup() { print_error(line) } else { drop(print_line(line)) }
+        if args.prints_backup() {
+            print_error(line);
+        } else {
+            print_line(line);
+        }
     };
     match (args.format(), &output.listing, &output.raw) {
         (ClientOutputFormat::Json, Some(listing), _) => listing.print_in(&output.json),

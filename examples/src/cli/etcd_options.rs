@@ -103,7 +103,7 @@ const CLIENT: &[(&[&str], &str)] = &[
     (&["cacert"], "use --tls-ca"),
     (&["cert"], "use --tls"),
     (&["key"], "use --tls-key"),
-    (&["password"], "use --user NAME:PASSWORD"),
+    (&["password"], "use --user NAME, which asks for the password, or set RAFT_USER to NAME:PASSWORD"),
     (&["command-timeout", "dial-timeout"], "use --timeout"),
     (&["write-out"], "use --output"),
 ];

@@ -10,7 +10,8 @@ use raft_net_tcp::ClientOptions;
 
 use crate::client::execute::Exit;
 use crate::client::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarget};
-use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs, UserArgs};
+use crate::client::login::UserArgs;
+use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs};
 use crate::common::terminal::{print_error, print_line};
 use crate::common::values::{List, list};
 
@@ -108,7 +109,10 @@ fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
     let mut options = ClientOptions::default();
     options.tls = args.tls.load().map_err(LoadError::Setup)?;
     let mut client = KvClient::new(args.shared.client(CLIENT_MAX, options.clone()).map_err(LoadError::Setup)?);
-    let token = runtime.block_on(args.login.log_in(&mut client)).map_err(LoadError::Request)?;
+    let token = match args.login.read().map_err(LoadError::Setup)? {
+        Some(login) => runtime.block_on(login.log_in(&mut client)).map_err(LoadError::Request)?,
+        None => None,
+    };
     let mut exit = Exit::Ok;
     for (round, clients) in args.clients.iter().flatten().enumerate() {
         let clients = create_clients(args, *clients, &options, token.as_deref()).map_err(LoadError::Setup)?;

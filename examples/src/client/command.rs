@@ -18,7 +18,7 @@ mod users;
 
 use arguments::{Arguments, Comments, is_comment};
 pub use help::HelpPage;
-pub(crate) use help::{NAME_CHARS_MAX, unknown_command};
+pub(crate) use help::unknown_command;
 pub(crate) use keys::prefix_range;
 pub use leases::{LeaseCommand, LockCommand};
 pub use users::UserCommand;
@@ -374,7 +374,8 @@ fn add(text: &str) -> Result<ClientCommand, UsageError> {
         _ => return Err(usage()),
     };
     let (host, port) = address.rsplit_once(':').ok_or_else(usage)?;
-    let is_address = !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0);
+    // The server would repeat the password of a URL in its error.
+    let is_address = !host.is_empty() && !host.contains('@') && port.parse::<u16>().is_ok_and(|port| port > 0);
     let id = server_id(id).filter(|_| is_address).ok_or_else(usage)?;
     Ok(command(id, address.into()))
 }

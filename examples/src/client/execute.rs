@@ -11,7 +11,7 @@ use raft_net_tcp::{ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use crate::client::ClientOutputFormat;
-use crate::client::command::{ClientCommand, NAME_CHARS_MAX, UsageError};
+use crate::client::command::{ClientCommand, NAMES, UsageError};
 use crate::common::lines::Line;
 use crate::common::signals::interruptible;
 
@@ -267,9 +267,10 @@ impl CommandOutput {
     /// The output for an invalid line.
     #[must_use]
     pub fn usage_error(line: &str, error: &UsageError) -> Self {
-        let name = format!("{:.NAME_CHARS_MAX$}", line.split_whitespace().next().unwrap_or_default());
+        // An unknown word may be a password.
+        let name = line.split_whitespace().next().filter(|word| NAMES.contains(word)).unwrap_or_default();
         let text = error.to_string();
-        Self { note: Some(text.clone()), ..Self::error(&name, &text, Exit::Usage) }
+        Self { note: Some(text.clone()), ..Self::error(name, &text, Exit::Usage) }
     }
 
     /// Adds the number of a script's line to an error.

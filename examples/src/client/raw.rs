@@ -19,8 +19,7 @@ pub(super) fn parse(words: &[OsString], input: impl Read) -> Result<Option<Clien
     let [name, arguments @ ..] = words else { return Ok(None) };
     let name = name.to_string_lossy();
     if !NAMES.contains(&&*name) {
-        let problem = format!("unknown command: {name}. With --raw, each word is an argument of its own");
-        return Err(UsageError::Syntax(problem));
+        return Err(UsageError::Syntax("unknown command. With --raw, each word is an argument of its own".into()));
     }
 
     let arguments: Vec<&[u8]> = arguments.iter().map(|argument| argument.as_encoded_bytes()).collect();

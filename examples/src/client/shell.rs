@@ -69,9 +69,8 @@ pub(super) fn split_id(words: &[OsString]) -> Result<(Option<u16>, &[OsString]),
     match words.split_first().map(|(first, command)| (first.to_string_lossy(), command)) {
         Some((first, command)) if is_id(&first) => match first.parse() {
             Ok(id @ 1..=CLIENT_MAX) => Ok((Some(id), command)),
-            _ => {
-                Err(format!("{first} is not a client id: give 1 to {CLIENT_MAX}, or none. For an address, use --peers"))
-            }
+            // The word may be a password that follows `--user NAME`.
+            _ => Err(format!("invalid client id: give 1 to {CLIENT_MAX}, or none. For an address, use --peers")),
         },
         _ => Ok((None, words)),
     }
@@ -114,6 +113,9 @@ fn explain(program: &str, words: &[String], error: &UsageError) -> Option<String
     let has_bare_name =
         matches!(error, UsageError::Literal { cause, .. } if matches!(cause.kind, LiteralErrorKind::Name { .. }));
     let quoted = quote_strings(words);
+    // A message must not repeat a password, which can be an argument of these commands or the value of an option.
+    let may_repeat = !name.starts_with("user") && !name.starts_with("auth");
+    let without_options = line.split(" --").next()?;
     if name == "bench" {
         Some(format!("bench comes first, without an id: write {program} bench, and then the options"))
     } else if matches!(name, "print" | "failProcess" | "failLink" | "fixLink") {
@@ -121,15 +123,15 @@ fn explain(program: &str, words: &[String], error: &UsageError) -> Option<String
     } else if words.iter().any(|word| word == "--json") {
         Some("there is no option --json: write -o json".into())
     } else if !is_in_literal && !NAMES.contains(&name) {
-        Some(format!("unknown command: {name}; `{program} help` lists the commands"))
+        Some(format!("unknown command; `{program} help` lists the commands"))
     } else if words.iter().any(|word| matches!(word.as_str(), "true" | "false" | "null")) {
         // These are rarely strings, and the error already names the Python spelling.
         None
-    } else if ClientCommand::parse(&quoted).is_ok() && !quoted.contains(SHELL_SYNTAX) {
+    } else if may_repeat && ClientCommand::parse(&quoted).is_ok() && !quoted.contains(SHELL_SYNTAX) {
         Some(format!("{CAUSE}: write the command in double quotes. With strings, as \"{quoted}\""))
-    } else if has_bare_name && !line.contains(['\'', '"']) {
+    } else if may_repeat && has_bare_name && !line.contains(['\'', '"']) {
         Some(format!(
-            "{CAUSE}: write the command in double quotes, as in \"put 'a' 1\". It arrived as: {line}\n{error}"
+            "{CAUSE}: write the command in double quotes, as in \"put 'a' 1\". It arrived as: {without_options}\n{error}"
         ))
     } else if words.iter().any(|word| word.starts_with("--") && word != "--") {
         Some(format!("{error}. `{program} --help` lists the options of the program"))

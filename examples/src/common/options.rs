@@ -5,13 +5,10 @@ use std::fmt::Display;
 use std::path::PathBuf;
 
 use raft_core::NodeId;
-use raft_kv::store::StoreError;
-use raft_kv::users::UserError;
-use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::internals::port_of;
 use raft_net_tcp::{Client, ClientOptions, Tls};
 
-use super::values::{CURLY_QUOTES, List, list};
+use super::values::{List, list};
 
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]
@@ -55,41 +52,6 @@ pub struct TlsArgs {
     /// File with one or more CA certificates [default: ca.pem in the same directory as the --tls file]
     #[arg(long, value_name = "FILE", help_heading = "Security", hide_short_help = true)]
     pub tls_ca: Option<PathBuf>,
-}
-
-/// The user of a client.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct UserArgs {
-    /// Log in as this user if authentication is enabled
-    ///
-    /// Other users of this machine can see command-line arguments, so prefer the `RAFT_USER` environment variable.
-    #[arg(long, value_name = "NAME:PASSWORD", value_parser = name_and_password)]
-    #[arg(help_heading = "Security", hide_short_help = true)]
-    user: Option<(String, String)>,
-}
-
-impl UserArgs {
-    /// Returns the token, if there was a login.
-    pub(crate) async fn log_in(&self, client: &mut KvClient) -> Result<Option<String>, KvError> {
-        let Some((name, password)) = &self.user else { return Ok(None) };
-        match client.log_in(name, password.as_bytes()).await {
-            Err(KvError::Store(StoreError::User(UserError::NotEnabled))) => Ok(None),
-            result => result.map(Some),
-        }
-    }
-
-    /// Returns the likely cause of a failed login. These characters aren't refused, because a password may have them.
-    pub(crate) fn login_hint(&self) -> Option<&'static str> {
-        let (name, password) = self.user.as_ref()?;
-        let is_suspect = |c: char| c.is_whitespace() || matches!(c, '\'' | '"') || CURLY_QUOTES.contains(&c);
-        let has_suspect_end = [name, password].iter().any(|text| text.trim_matches(is_suspect) != *text);
-        has_suspect_end.then_some("the quotes, spaces or line ending in --user count as part of the name or password")
-    }
-}
-
-fn name_and_password(text: &str) -> Result<(String, String), &'static str> {
-    let (name, password) = text.split_once(':').ok_or("add a colon and the password")?;
-    Ok((name.into(), password.into()))
 }
 
 impl TlsArgs {

@@ -185,7 +185,7 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
         ("faillink 1", "line 16: unknown command: faillink; did you mean failLink?"),
         ("failLink here", "line 17: here is not a port"),
         ("fixLink 70000  # a comment", "line 18: 70000 is not a port"),
-        ("frobnicate", "line 19: unknown command: frobnicate; type help for a list of commands"),
+        ("frobnicate", "line 19: unknown command; type help for a list of commands"),
     ] {
         assert_eq!(run(command), error);
     }

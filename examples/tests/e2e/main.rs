@@ -42,6 +42,7 @@ mod moves;
 mod narrow_links;
 mod old_copies;
 mod old_watches;
+mod passwords;
 mod prompt;
 mod redis_clients;
 mod redis_differential;

@@ -79,11 +79,11 @@ fn a_server_runs_in_the_background_and_reads_commands_after_fg() {
     assert!(shell.wait().success());
 }
 
-fn in_terminal(line: &str) -> Process {
+pub fn in_terminal(line: &str) -> Process {
     Process::start(Command::new("script").env("SHELL", "/bin/sh").args(["-qec", line, "/dev/null"]))
 }
 
-fn shell_words(command: &Command) -> String {
+pub fn shell_words(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words.map(|word| format!("'{}' ", word.display())).collect()
 }

@@ -16,9 +16,8 @@ snapshot
 ";
 
 #[test]
-fn the_client_explains_a_missing_or_misplaced_password() {
+fn the_client_explains_an_empty_or_misplaced_password() {
     let cluster = Cluster::start(1);
-    cluster.client(1, &["--user=ada", "scan"]).code(2).logs("add a colon and the password");
     cluster.client(1, &["user", "add", "ada", "''"]).code(2).prints("must not be empty");
     cluster.client(1, &["user", "add", "ada:secret"]).code(2).prints("a space before the password");
     cluster.client(1, &["user", "add", "'system:node'"]).ok();
@@ -91,7 +90,7 @@ fn a_name_with_control_characters_is_printed_as_a_literal_that_commands_accept()
 
     let json = cluster.client(1, &["role list"]).prints(r"intruder\r\u001b[2K\u009bada\nbob");
     assert_eq!(json.ok()["result"][0], "intruder\r\x1b[2K\u{9b}ada\nbob");
-    cluster.client(1, &["-o", "repr", "a\x1b[2K"]).code(2).logs(r"unknown command: a\u001b[2K");
+    cluster.client(1, &["-o", "repr", "compact a\x1b[2K"]).code(2).logs(r"a\u001b[2K is not");
     cluster.kill(1);
     let exported = run_program(program("chain").arg("show").arg(cluster.server_dir(1)), "").prints("intruder").stdout;
     assert!(!exported.contains(['\r', '\x1b', '\u{9b}']) && !exported.contains("\nbob"), "{exported:?}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_kv::literal::{Literal, LiteralErrorKind};
 use raft_kv::store::LeaseId;
 
-use super::{NAME_CHARS_MAX, UsageError};
+use super::UsageError;
 use crate::common::values::{CURLY_QUOTES, time};
 
 pub(super) struct Arguments<'a> {
@@ -146,10 +146,10 @@ impl<'a> Arguments<'a> {
         match time(word) {
             Ok(time) if !time.is_zero() => Ok(time),
             _ if word.is_empty() => Err(self.error_with("expected a time, such as 30s or 5min")),
-            Ok(_) => Err(self.error_with(format!("{word:.NAME_CHARS_MAX$} is not a time, such as 30s or 5min"))),
+            Ok(_) => Err(self.error_with(format!("{word:.WORD_CHARS_MAX$} is not a time, such as 30s or 5min"))),
             Err(cause) => {
                 Err(self
-                    .error_with(format!("{word:.NAME_CHARS_MAX$} is not a time, such as 30s or 5min: {cause:.200}")))
+                    .error_with(format!("{word:.WORD_CHARS_MAX$} is not a time, such as 30s or 5min: {cause:.200}")))
             }
         }
     }
@@ -164,16 +164,17 @@ impl<'a> Arguments<'a> {
         let word = self.word();
         parse(word).ok_or_else(|| match word {
             "" => self.error_with(format!("expected {expected}")),
-            _ => self.error_with(format!("{word:.NAME_CHARS_MAX$} is not {expected}")),
+            _ => self.error_with(format!("{word:.WORD_CHARS_MAX$} is not {expected}")),
         })
     }
 
     /// Fails if there are further arguments.
     pub(super) fn end(&mut self) -> Result<(), UsageError> {
         if self.has_option() {
-            let option = self.word();
+            // The option's value may be a password, as in --user=ann:secret.
+            let option = self.word().split(['=', ':']).next().unwrap_or_default();
             return Err(UsageError::Syntax(format!(
-                "{option:.NAME_CHARS_MAX$} is not possible here; the command `help all` lists the options"
+                "{option:.WORD_CHARS_MAX$} is not possible here; the command `help all` lists the options"
             )));
         }
         if self.is_at_end() { Ok(()) } else { Err(self.error()) }
@@ -211,3 +212,6 @@ fn curly_quotes() -> UsageError {
         "curly quotes don't quote anything: replace them with ' or \". To keep them, put ' around them".into(),
     )
 }
+
+/// An error repeats only this much of a word, which may be as long as a whole file.
+const WORD_CHARS_MAX: usize = 60;

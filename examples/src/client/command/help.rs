@@ -71,6 +71,7 @@ pub(super) fn help(text: &str) -> ClientCommand {
 }
 
 /// The error for a first word that this prompt does not accept. It may belong to another prompt, or to another store.
+/// Any other word isn't repeated, because it may be a password on a line or in an argument of its own.
 pub(crate) fn unknown_command(word: &str) -> UsageError {
     let lowercase = word.to_ascii_lowercase();
     let meant = match lowercase.as_str() {
@@ -85,12 +86,9 @@ pub(crate) fn unknown_command(word: &str) -> UsageError {
             format!("{name} is a server's command: type it in the terminal of a server")
         }
         Some(name) => format!("{name} is a client's command: type it in the terminal of a client"),
-        None => format!("unknown command: {word:.NAME_CHARS_MAX$}; type help for a list of commands"),
+        None => "unknown command; type help for a list of commands".into(),
     })
 }
-
-/// An error repeats only this much of an unknown command, which may be a whole file without a line end.
-pub(crate) const NAME_CHARS_MAX: usize = 60;
 
 const SERVER_NAMES: [&str; 4] = ["failProcess", "failLink", "fixLink", "print"];
 

@@ -57,7 +57,7 @@ fn an_invalid_line_gives_an_error_with_the_usage() {
     assert_eq!(error("put 'a'"), "usage: put <key> <value>");
     assert_eq!(error("put 1 2 3"), "usage: put <key> <value>");
     assert!(error("get abc").ends_with("(usage: get <key>)"), "{}", error("get abc"));
-    assert_eq!(error("frobnicate 1"), "unknown command: frobnicate; type help for a list of commands");
+    assert_eq!(error("frobnicate 1"), "unknown command; type help for a list of commands");
     assert_eq!(error("members now"), "members takes no arguments");
     assert_eq!(error("status now"), "usage: status [--details]");
     assert_eq!(error("activate 0"), "usage: activate <version>, for example: activate 2");

@@ -34,7 +34,7 @@ pub(super) fn auth(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
         "login" => UserCommand::LogIn(text(arguments)?, text(arguments)?),
         _ => return Err(arguments.error()),
     };
-    Ok(ClientCommand::Users("auth", command))
+    without_option(arguments).map(|()| ClientCommand::Users("auth", command))
 }
 
 pub(super) fn user(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
@@ -59,7 +59,7 @@ pub(super) fn user(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
             })
         }
     };
-    Ok(ClientCommand::Users("user", command))
+    without_option(arguments).map(|()| ClientCommand::Users("user", command))
 }
 
 pub(super) fn role(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
@@ -80,12 +80,22 @@ pub(super) fn role(arguments: &mut Arguments<'_>) -> Result<ClientCommand, Usage
     Ok(ClientCommand::Users("role", command))
 }
 
+/// Fails if an option follows. The usual error would repeat it, but it may be a password or a part of one.
+fn without_option(arguments: &Arguments<'_>) -> Result<(), UsageError> {
+    if arguments.has_option() {
+        return Err(arguments.error_with("this command has no options, so put quotes around a password with dashes"));
+    }
+    Ok(())
+}
+
 /// A word, or a string in quotes.
 fn text(arguments: &mut Arguments<'_>) -> Result<String, UsageError> {
     if !arguments.has_string() {
         return arguments.name().map(String::from);
     }
-    String::from_utf8(arguments.string()?).map_err(|_| arguments.error())
+    // The parser's own error may quote a part of a password.
+    let invalid = arguments.error_with(r"invalid string: close its quotes on this line, and write \\ for a backslash");
+    arguments.string().ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or(invalid)
 }
 
 fn password(arguments: &mut Arguments<'_>) -> Result<PasswordHash, UsageError> {
