@@ -52,6 +52,7 @@ mod redis_users;
 mod reference;
 mod releases;
 mod resources;
+mod restore_recipes;
 mod revisions;
 mod routes;
 mod scans;

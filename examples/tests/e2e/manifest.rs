@@ -73,9 +73,15 @@ fn the_pod_for_a_restore_prepares_the_volume_of_the_first_server() {
 }
 
 #[test]
+fn the_rehearsal_has_the_same_container_as_the_restore() {
+    let container = |manifest: &'static str| manifest.split_once("containers:").unwrap().1.split("volumes:").next();
+    assert_eq!(container(REHEARSAL), container(RESTORE));
+}
+
+#[test]
 fn the_image_is_tagged_with_the_release_number() {
     let tag = format!(":{}", env!("CARGO_PKG_VERSION").trim_end_matches("-dev"));
-    for file in [MANIFEST, RESTORE, include_str!("../../../docs/operations/kubernetes.md")] {
+    for file in [MANIFEST, RESTORE, REHEARSAL, include_str!("../../../docs/operations/kubernetes.md")] {
         let tags: Vec<_> = file.lines().filter_map(|line| Some(line.split_once("registry.example/raft")?.1)).collect();
         assert_eq!(tags, [&tag]);
     }
@@ -156,5 +162,6 @@ impl Pods {
 
 const MANIFEST: &str = include_str!("../../../docs/deploy/kubernetes.yaml");
 const RESTORE: &str = include_str!("../../../docs/deploy/kubernetes-restore.yaml");
+const REHEARSAL: &str = include_str!("../../../docs/deploy/kubernetes-rehearsal.yaml");
 const IDS: [u16; 3] = [1, 2, 3];
 const WRITES_BETWEEN_LOSSES: usize = 20;

@@ -129,7 +129,8 @@ fn kubernetes_accepts_the_manifest_under_the_restricted_policy() {
     create("/api/v1/namespaces", "metadata: {name: raft, labels: {pod-security.kubernetes.io/warn: restricted}}");
 
     let restore = include_str!("../../../../docs/deploy/kubernetes-restore.yaml");
-    let manifests = [include_str!("../../../../docs/deploy/kubernetes.yaml"), restore];
+    let rehearsal = include_str!("../../../../docs/deploy/kubernetes-rehearsal.yaml");
+    let manifests = [include_str!("../../../../docs/deploy/kubernetes.yaml"), restore, rehearsal];
     // A pod needs this account, which a controller would create.
     create("/api/v1/namespaces/raft/serviceaccounts", "metadata: {name: default}");
     for object in manifests.iter().flat_map(|manifest| manifest.split("---\n")) {
