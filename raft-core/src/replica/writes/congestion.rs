@@ -11,7 +11,8 @@
 //! and therefore keeps the many bytes that it needs in flight.
 //!
 //! The base delay doesn't expire, because under a steady load each new value would include the queue and keep rising.
-//! It only rises after a commit that a smaller window couldn't have made faster.
+//! It only rises after a commit in a quiet log, or if a shrinking window has halved the bytes in flight and commits are
+//! as slow as before. A steady delay alone could be either latency or a queue, so the smallest window stays as it is.
 
 use core::time::Duration;
 
@@ -29,6 +30,8 @@ pub(crate) struct CongestionWindow {
     initial_bytes: Option<usize>,
     base_delay: Option<Duration>,
     timed: Option<TimedCommit>,
+    /// The commit since which the window has been shrinking.
+    late: Option<LateCommit>,
     /// [`WriteCounts::accepted`] at the last update.
     accepted: u64,
     /// The last update at which commands were pending.
@@ -62,6 +65,14 @@ struct TimedCommit {
     at_start: WriteCounts,
 }
 
+/// A measurement that has exceeded the target delay.
+#[derive(Clone, Copy, Debug)]
+struct LateCommit {
+    delay: Duration,
+    /// The bytes that all origins have committed during the delay.
+    committed: usize,
+}
+
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a command with these needs should wait, because this server already has as many uncommitted commands as
     /// the cluster can commit soon. Holding it back lets [urgent](CommandNeeds::is_urgent) commands overtake a bulk
@@ -77,10 +88,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(in crate::replica) fn update_congestion(&mut self) {
         let counts = self.own_writes.counts();
         if let Some(timed) = self.own_writes.congestion.take_committed(counts) {
-            let members = self.node.configuration();
-            let origins = members.voters().len() + members.learners().len();
             let bounds = self.window_bounds();
-            self.own_writes.congestion.adjust(timed, self.time, counts, bounds, origins);
+            self.own_writes.congestion.adjust(timed, self.time, counts, bounds);
         }
         self.own_writes.congestion.time_new_commands(counts, self.time);
     }
@@ -137,13 +146,13 @@ impl CongestionWindow {
         self.timed = Some(TimedCommit { started_at: now, at_start: counts });
     }
 
-    /// Derives the base delay and the window from a measurement that ends `now`, with these `counts`. `origins` is the
-    /// number of servers that accept commands.
-    fn adjust(&mut self, timed: TimedCommit, now: Duration, counts: WriteCounts, bounds: WindowBounds, origins: usize) {
+    /// Derives the base delay and the window from a measurement that ends `now`, with these `counts`.
+    fn adjust(&mut self, timed: TimedCommit, now: Duration, counts: WriteCounts, bounds: WindowBounds) {
         let delay = now.saturating_sub(timed.started_at);
         let size = self.size(bounds);
         let committed = usize::try_from(counts.committed - timed.at_start.committed).unwrap_or(usize::MAX);
         let released = usize::try_from(counts.released() - timed.at_start.released()).unwrap_or(usize::MAX);
+        let earlier = self.late.take();
 
         // So few bytes show only the latency. A burst begins with enough to fill a fast link that has this round trip.
         if committed.max(counts.pending) <= bounds.min / QUIET_DIVISOR {
@@ -153,15 +162,29 @@ impl CongestionWindow {
             return;
         }
 
-        let base = self.base_delay.map_or(delay, |base| base.min(delay));
+        let mut base = self.base_delay.unwrap_or(LOADED_BASE_DELAY_MAX).min(delay);
+        if earlier.is_some_and(|late| late.had_no_queue(delay, committed)) {
+            base = base.max(delay.min(LOADED_BASE_DELAY_MAX));
+        }
+        self.base_delay = Some(base);
+
         let target = target_delay(base);
         // A few commands may pass faster than many would, so the window at most doubles.
         let sustainable = scale(released, target, delay.max(target / 2));
         self.bytes = Some(if delay <= target { size.max(sustainable) } else { size.min(sustainable) });
 
-        // With a largest command on top, the smallest window holds three times its size.
-        let are_windows_smallest = size == bounds.min && committed / 3 <= bounds.min.saturating_mul(origins);
-        self.base_delay = Some(if are_windows_smallest && delay > target { delay } else { base });
+        if delay > target && size > bounds.min {
+            // The window may need several steps to halve the bytes.
+            let unfinished = earlier.filter(|late| late.committed / 2 < committed && committed <= late.committed);
+            self.late = unfinished.or(Some(LateCommit { delay, committed }));
+        }
+    }
+}
+
+impl LateCommit {
+    /// Whether a later measurement has taken about as long with at most half of the bytes. A queue would have shrunk.
+    fn had_no_queue(self, delay: Duration, committed: usize) -> bool {
+        committed <= self.committed / 2 && delay.abs_diff(self.delay) <= self.delay / 8
     }
 }
 
@@ -181,6 +204,10 @@ const QUEUE_DELAY_MIN: Duration = Duration::from_millis(250);
 
 /// On a long link, a command may miss one round trip, so it may wait for as long as the base delay, up to this time.
 const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The highest base delay that a commit under load can establish, because it may always have included a queue. The
+/// resulting target of one second covers a follower's two round trips between continents.
+const LOADED_BASE_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// From this base delay on, a burst begins with all that may be in flight. With the default limits, the initial window
 /// of a shorter link is enough for 1 Gbit/s, and doubles with each round trip. More would flood a narrow link.
@@ -253,10 +280,10 @@ mod tests {
                     self.origins[origin].1.pending -= bytes;
                     self.origins.iter_mut().for_each(|(_, counts)| counts.committed += bytes as u64);
                 }
-                let (now, origins) = (Duration::from_millis(self.now_ms as u64), self.origins.len());
+                let now = Duration::from_millis(self.now_ms as u64);
                 for (window, counts) in &mut self.origins {
                     if let Some(timed) = window.take_committed(*counts) {
-                        window.adjust(timed, now, *counts, BOUNDS, origins);
+                        window.adjust(timed, now, *counts, BOUNDS);
                     }
                     window.time_new_commands(*counts, now);
                 }
@@ -288,6 +315,42 @@ mod tests {
         cluster.load(10);
         let (_, longest_ms) = cluster.load(100);
         assert!(longest_ms <= 1500, "{longest_ms} ms");
+    }
+
+    /// Asserts that all windows stay at their minimum during a minute of load.
+    #[track_caller]
+    fn assert_windows_stay_smallest(cluster: &mut Cluster) {
+        for second in 0..60 {
+            cluster.load(1);
+            let sizes: Vec<usize> = cluster.origins.iter().map(|(window, _)| window.size(BOUNDS)).collect();
+            let rate = cluster.bytes_per_ms;
+            assert!(sizes.iter().all(|size| *size == BOUNDS.min), "{rate} bytes/ms, second {second}: {sizes:?}");
+        }
+    }
+
+    #[test]
+    fn p8_the_window_stays_smallest_while_even_that_causes_a_queue() {
+        for (origins, megabytes_per_second) in [(1, 1), (1, 4), (3, 1), (3, 2), (3, 8), (3, 15), (5, 2)] {
+            for was_fast in [false, true] {
+                let mut cluster = Cluster::new(origins, if was_fast { 500 } else { megabytes_per_second }, 2);
+                cluster.write_small_commands();
+                cluster.load(2);
+                cluster.bytes_per_ms = megabytes_per_second * 1000;
+                cluster.load(120);
+                assert_windows_stay_smallest(&mut cluster);
+            }
+        }
+    }
+
+    #[test]
+    fn p8_a_server_that_starts_during_a_load_does_not_take_the_queue_for_latency() {
+        let mut cluster = Cluster::new(2, 2, 2);
+        cluster.write_small_commands();
+        cluster.load(10);
+        let committed = cluster.origins[0].1.committed;
+        cluster.origins.push((CongestionWindow::default(), WriteCounts { committed, ..WriteCounts::default() }));
+        cluster.load(30);
+        assert_windows_stay_smallest(&mut cluster);
     }
 
     #[test]
