@@ -14,12 +14,16 @@ use crate::types::Term;
 /// * **Timers are never early.** Between two entries, `now` advances by at most the time that the monotonic clocks of
 ///   the leaders have measured. A clock that runs 1 % too fast therefore shortens a timer by 1 %. Wall clocks have no
 ///   effect.
-/// * **With a stable leader**, a timer fires at most one tick and one commit late.
+/// * **With a stable leader** that commits each entry within half a second, a timer fires at most one tick and one
+///   commit late.
+/// * **While an entry waits longer** for its commit, `now` advances at a tenth of its speed, because a write that
+///   would postpone a timer may be waiting too.
 /// * **Each failover** adds the time without a leader, and the time since the last entry. While a timer is pending,
 ///   that is at most one second, or a sixteenth of its remaining time if that is longer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogTime {
-    /// The time for which the cluster has had a leader. It never goes back and never jumps. Use it for timers.
+    /// The time for which the cluster has had a leader, slowed down while commits are overdue. It never goes back and
+    /// never jumps. Use it for timers.
     pub now: Duration,
     /// The time since 1970. This is the median of the voters' wall clocks, or the leader's own clock if it has readings
     /// from fewer than three voters. It may jump or go back when those clocks are set, so use `now` for timers.

@@ -9,6 +9,8 @@
 //! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries
 //! before its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
 //!
+//! While the leader's entries are overdue, only a part of the time counts (`overdue.rs`).
+//!
 //! A stamp also has the date, by the median of the voters' wall clocks (`members/clocks.rs`). A state machine may
 //! derive a deadline from a date, which can pass while log time stands still. So there is also an entry after an
 //! election, and after the date has jumped ahead (fault K4).
@@ -18,6 +20,7 @@
 
 use core::time::Duration;
 
+use super::overdue::OverdueEntries;
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -34,6 +37,9 @@ pub(crate) struct LeaderClock {
     pub(crate) elected_at: Option<Duration>,
     /// The monotonic time that has passed since `elected_at`.
     since_election: Duration,
+    /// The part of `since_election` that the stamps leave out, because entries were overdue.
+    discounted: Duration,
+    overdue_entries: OverdueEntries,
     /// The last entry that this leader has stamped.
     pub(crate) last_entry: LogIndex,
     /// The date of the election, by the wall clock at that entry. It changes only if that clock is adjusted.
@@ -74,7 +80,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.time = monotonic;
         if self.node.role() == RoleName::Leader {
             let elected_at = *self.clock.elected_at.get_or_insert(monotonic);
-            self.clock.since_election = monotonic.saturating_sub(elected_at);
+            let since_election = monotonic.saturating_sub(elected_at);
+            let log = self.node.log();
+            let discount = self.clock.overdue_entries.update(self.uptime, log.last().index, log.commit_index());
+            // The uptime also counts while the machine is suspended, but the stamps must not go back.
+            self.clock.discounted += discount.min(since_election.saturating_sub(self.clock.since_election));
+            self.clock.since_election = since_election;
         }
         self.set_wall_clock(unix);
     }
@@ -82,7 +93,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The stamp for the batches that this leader appends now.
     pub(crate) fn stamp(&self) -> Stamp {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        let since_election = nanos(self.clock.since_election);
+        let since_election = nanos(self.clock.since_election.saturating_sub(self.clock.discounted));
         let unix = nanos(self.unix_time());
         let adopts_new_rules = self.apply_state.version() == 0;
         Stamp { since_election, unix, version: self.version_for_stamp(), adopts_new_rules, ..Stamp::default() }

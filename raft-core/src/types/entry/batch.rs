@@ -51,7 +51,7 @@ pub(crate) struct BatchHeader {
 /// (`apply_state.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    /// Nanoseconds on the leader's monotonic clock since its election.
+    /// Nanoseconds on the leader's monotonic clock since its election, without those that it has discounted.
     pub(crate) since_election: u64,
     /// Nanoseconds since 1970, by the median of the voters' wall clocks.
     pub(crate) unix: u64,

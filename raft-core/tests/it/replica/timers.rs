@@ -1,7 +1,9 @@
 //! Log time and timers: the bounds in the documentation of `LogTime`.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_core::Message;
 use raft_core::NodeId;
 use raft_core::Payload;
 use raft_core::error::Refusal;
@@ -117,6 +119,66 @@ fn a_failover_delays_a_timer_by_the_time_without_a_leader_and_at_most_a_second()
     let without_leader = servers.now - stopped;
     let late = lateness(&mut servers, due);
     assert!(without_leader <= late && late <= without_leader + SECOND + TICK, "{late:?}");
+}
+
+/// Runs for this time on a link that delays each message with entries by `delay`. The leader gets the command `renewal`
+/// whenever `interval` has passed.
+fn run_on_narrow_link(servers: &mut Alarms, time: Duration, delay: Duration, interval: Duration, renewal: Duration) {
+    let has_entries = |message: &Message| matches!(&message.body, Body::AppendEntries(it) if !it.entries.is_empty());
+    servers.is_lost = has_entries;
+    let mut on_the_way = VecDeque::new();
+    let end = servers.now + time;
+    let mut renew_at = servers.now;
+    while servers.now < end {
+        if servers.now >= renew_at {
+            servers.submit(1, &encode(&renewal).unwrap());
+            renew_at += interval;
+        }
+        servers.run(1);
+        on_the_way.extend(servers.undelivered.drain(..).map(|message| (servers.now + delay, message)));
+        while let Some((_, message)) = on_the_way.pop_front_if(|(arrives_at, _)| *arrives_at <= servers.now) {
+            servers.deliver(message);
+        }
+    }
+    servers.is_lost = |_| false;
+    on_the_way.into_iter().for_each(|(_, message)| servers.deliver(message));
+    servers.converge();
+}
+
+#[test]
+fn p8_a_timer_outlasts_renewals_that_are_slower_than_it() {
+    let mut servers = alarms();
+    // The client sends each renewal as soon as the previous one has been committed.
+    run_on_narrow_link(&mut servers, 30 * SECOND, 5 * SECOND, 5 * SECOND, 2 * SECOND);
+    assert!(!has_fired(&servers));
+}
+
+#[test]
+fn p8_log_time_passes_at_a_tenth_of_its_speed_only_while_entries_are_overdue() {
+    let millis = Duration::from_millis;
+    for (delay, expected) in [(millis(400), millis(20_000)), (millis(3000), millis(500 + 1950))] {
+        let mut servers = alarms();
+        let log_time = |servers: &mut Alarms| {
+            set(servers, 3600 * SECOND);
+            servers[1].machine().unwrap().application().now
+        };
+        let before = log_time(&mut servers);
+        run_on_narrow_link(&mut servers, 20 * SECOND, delay, SECOND / 10, 3600 * SECOND);
+        let passed = log_time(&mut servers) - before;
+        assert!(passed.abs_diff(expected) <= 10 * TICK, "{passed:?} with a delay of {delay:?}");
+
+        let due = set(&mut servers, 2 * SECOND);
+        assert!(lateness(&mut servers, due) < TICK);
+    }
+}
+
+#[test]
+fn k4_slow_log_time_is_no_jump_of_the_wall_clock() {
+    let mut servers = alarms();
+    set(&mut servers, 3600 * SECOND);
+    run_on_narrow_link(&mut servers, 10 * SECOND, 5 * SECOND, 60 * SECOND, 3600 * SECOND);
+    let batches = all_entries(servers[1].node()).into_iter().filter(|it| matches!(it.payload, Payload::Command(_)));
+    assert_eq!(batches.count(), 2);
 }
 
 #[test]
