@@ -296,7 +296,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Condition::Reports(members) => match self.init(members.as_ref()) {
                 Ok(()) => Some(Outcome::Done),
                 // A server may just have been restarted with the right initial state, and not have reported it yet.
-                Err(InitRefusal::Silent(_) | InitRefusal::OtherInitialState(_))
+                Err(InitRefusal::Silent(_) | InitRefusal::OtherInitialState(_) | InitRefusal::Unsettled(_))
                     if !self.is_overdue(caller.deadline) =>
                 {
                     None

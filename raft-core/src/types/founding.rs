@@ -96,6 +96,11 @@ pub enum InitRefusal {
          existing data, `import` it into a new directory on one server, and let the others join"
     )]
     OtherInitialState(NodeId),
+    /// The server was part of another first start or cluster, and it's too early to tell whether that one is still
+    /// going on. A later call returns [`OtherPromise`](Self::OtherPromise) or [`OtherLineage`](Self::OtherLineage) if
+    /// it isn't.
+    #[error("server {0} has taken part in another first start, which may still finish: try again")]
+    Unsettled(NodeId),
 }
 
 impl EmptyServer {
@@ -188,6 +193,12 @@ impl Proposal {
             && members.voters().iter().all(|id| members.incarnation(*id).is_known())
             && Configuration::from_bytes(&members.to_bytes()).is_some();
         is_well_formed && members.incarnation(server.id) == server.disk && self.check(server).is_ok()
+    }
+
+    /// Whether each disk that has yet to promise is among `servers`, and would do so.
+    pub(crate) fn can_finish_with(&self, servers: &[EmptyServer]) -> bool {
+        let would_promise = |id: &NodeId| servers.iter().any(|it| it.id == *id && self.is_acceptable_to(it));
+        self.members.voters().iter().skip(self.promised).all(would_promise)
     }
 
     /// Checks that the list, the options and the past of `server` allow it to promise this proposal.

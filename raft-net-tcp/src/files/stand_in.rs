@@ -116,12 +116,14 @@ impl Neighbours {
     fn propose(&self, members: &Configuration, present: &[EmptyServer]) -> Result<Proposal, Cause> {
         let reports = self.reports(members.voters(), present)?;
         let absent = members.voters().iter().find(|id| present.iter().all(|server| server.id != **id));
-        match (Proposal::new(members.clone(), ListSource::InitialMembers, &reports), absent) {
-            // These refusals advise the operator to delete all directories, but an absent server may keep data elsewhere.
-            (Err(InitRefusal::OtherPromise(id) | InitRefusal::OtherLineage(id)), Some(absent)) => {
-                Err(format!("server {id} was part of an earlier start with other disks: start server {absent}").into())
+        match Proposal::new(members.clone(), ListSource::InitialMembers, &reports) {
+            // These refusals advise the operator to delete all directories. But an absent server may keep data elsewhere,
+            // and a present one may have founded a cluster since its report.
+            Err(InitRefusal::OtherPromise(id) | InitRefusal::OtherLineage(id)) => {
+                let advice = absent.map(|absent| format!(": start server {absent}")).unwrap_or_default();
+                Err(format!("server {id} was part of an earlier start with other disks{advice}").into())
             }
-            (proposal, _) => Ok(proposal?),
+            proposal => Ok(proposal?),
         }
     }
 

@@ -31,6 +31,12 @@
 //!
 //! A promise is not a lineage. It never keeps a server from following a cluster that adds it, or from rejoining one.
 //!
+//! # The advice to start over
+//!
+//! If the disks have made promises that can't all be kept, the servers advise the operator to delete their directories.
+//! But a report is always a little old, and its sender may have founded a cluster since. So the advice waits until the
+//! obstacle has outlasted every report that it rests on, and until no server holds a proposal that could still finish.
+//!
 //! # Limits
 //!
 //! * If a named disk is lost after the proposal, the founding may never finish. Its servers can only tell that from a
@@ -132,7 +138,7 @@ impl<S: Storage> Node<S> {
             return Err(InitRefusal::OtherList(self.config.id));
         }
         let servers = self.reports_of(&members)?;
-        Proposal::new(members, source, &servers)
+        self.checked_proposal(members, source, &servers)
     }
 
     /// Handles one call of `init`. It asks the members for their reports, and proposes them once all are empty.
@@ -162,6 +168,9 @@ impl<S: Storage> Node<S> {
         }
         let timeout = u64::from(self.config.election_timeout_ticks);
         self.founding.requested.take_if(|(_, called_at)| self.now.saturating_sub(*called_at) > timeout);
+        let founders = self.other_founders().into_iter().chain([self.config.id]);
+        let reports = founders.filter_map(|id| self.report_of(id).ok()).collect();
+        self.founding.record_reports(reports, self.now);
         self.advance_founding(None);
         self.report_obstacles();
     }
@@ -173,6 +182,7 @@ impl<S: Storage> Node<S> {
         }
         let Ok(own) = self.report_empty() else { return };
         let known = [self.founding.proposal.clone(), self.own_proposal(), offered];
+        known.iter().flatten().for_each(|proposal| self.founding.record_proposal(proposal, self.now));
         let mut has_advanced = false;
         for mut proposal in known.into_iter().flatten().filter(|proposal| proposal.is_acceptable_to(&own)) {
             proposal.count_promises(&own);
@@ -230,6 +240,22 @@ impl<S: Storage> Node<S> {
         Proposal::new(members.clone(), ListSource::InitialMembers, &self.reports_of(members).ok()?).ok()
     }
 
+    /// Proposes `members`, which all report as empty. A refusal only advises deleting directories once it's certain.
+    fn checked_proposal(
+        &self,
+        members: Configuration,
+        source: ListSource,
+        servers: &[EmptyServer],
+    ) -> Result<Proposal, InitRefusal> {
+        let is_settled = self.founding.idle_ticks(servers, self.now) >= self.report_lifetime();
+        match Proposal::new(members, source, servers) {
+            Err(InitRefusal::OtherPromise(id) | InitRefusal::OtherLineage(id)) if !is_settled => {
+                Err(InitRefusal::Unsettled(id))
+            }
+            result => result,
+        }
+    }
+
     /// Returns the reports of these members if all of them are empty, and otherwise the most telling obstacle.
     fn reports_of(&self, members: &Configuration) -> Result<Vec<EmptyServer>, InitRefusal> {
         let reports = members.voters().iter().map(|id| self.report_of(*id));
@@ -251,7 +277,7 @@ impl<S: Storage> Node<S> {
         match self.reports_of(members) {
             // These refusals may advise the operator to delete directories, so they need all servers to be empty.
             Ok(servers) => {
-                Proposal::new(members.clone(), ListSource::InitialMembers, &servers).err().into_iter().collect()
+                self.checked_proposal(members.clone(), ListSource::InitialMembers, &servers).err().into_iter().collect()
             }
             Err(InitRefusal::NotEmpty(_)) => Vec::new(),
             Err(_) => members.voters().iter().filter_map(|id| self.report_of(*id).err()).collect(),
@@ -272,6 +298,8 @@ impl<S: Storage> Node<S> {
         for obstacle in obstacles.iter().filter(|obstacle| !reported.contains(obstacle)) {
             match *obstacle {
                 InitRefusal::Silent(peer) => self.notify(Notice::MemberAwaited { peer }),
+                // The operator has nothing to do yet.
+                InitRefusal::Unsettled(_) => {}
                 obstacle => self.notify(Notice::FoundingBlocked(obstacle)),
             }
         }
@@ -294,8 +322,12 @@ impl<S: Storage> Node<S> {
         if id == self.config.id {
             return self.report_empty();
         }
-        let lifetime = u64::from(self.config.election_timeout_ticks).saturating_mul(REPORT_TIMEOUTS);
-        self.peers.report(id, self.now, lifetime).cloned().unwrap_or(Err(InitRefusal::Silent(id)))
+        self.peers.report(id, self.now, self.report_lifetime()).cloned().unwrap_or(Err(InitRefusal::Silent(id)))
+    }
+
+    /// The number of ticks for which the report of an empty server counts.
+    fn report_lifetime(&self) -> u64 {
+        u64::from(self.config.election_timeout_ticks).saturating_mul(REPORT_TIMEOUTS)
     }
 
     /// Returns the servers in [`Config::addresses`](crate::Config::addresses).

@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use crate::types::founding::{InitRefusal, Proposal};
+use crate::types::founding::{EmptyServer, InitRefusal, Proposal};
 use crate::types::quorum::Configuration;
 use crate::types::{LineageId, NodeId};
 
@@ -18,6 +18,10 @@ pub(crate) struct Founding {
     pub(crate) requested: Option<(Configuration, u64)>,
     /// The obstacles that were reported to the operator, and still exist.
     pub(crate) reported: Vec<InitRefusal>,
+    /// The reports of the empty founders at the last tick, including this server's.
+    pub(crate) reports: Vec<EmptyServer>,
+    /// The last tick at which those reports changed, or showed that a known proposal could still finish.
+    pub(crate) active_at: u64,
 }
 
 impl Founding {
@@ -29,6 +33,26 @@ impl Founding {
             self.proposal = Some(proposal);
         }
         promised > held
+    }
+
+    /// Records the current reports of the empty founders.
+    pub(crate) fn record_reports(&mut self, reports: Vec<EmptyServer>, now: u64) {
+        if reports != self.reports {
+            self.reports = reports;
+            self.active_at = now;
+        }
+    }
+
+    /// Records that some server holds this proposal, which need not name this disk.
+    pub(crate) fn record_proposal(&mut self, proposal: &Proposal, now: u64) {
+        if proposal.can_finish_with(&self.reports) {
+            self.active_at = now;
+        }
+    }
+
+    /// Returns the number of ticks for which `servers` have had these reports, with no proposal that could finish.
+    pub(crate) fn idle_ticks(&self, servers: &[EmptyServer], now: u64) -> u64 {
+        if servers.iter().all(|server| self.reports.contains(server)) { now - self.active_at } else { 0 }
     }
 
     /// Returns the members of the proposal, and those that `init` has asked for.

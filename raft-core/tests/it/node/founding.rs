@@ -243,6 +243,49 @@ fn m12_the_advice_to_delete_directories_needs_all_servers_to_respond_as_empty() 
     }
 }
 
+/// Servers 1 and 2 have promised, and have waited long for server 3, which now returns. Server 1 has a new disk.
+fn with_last_promise_due() -> Cluster {
+    let mut cluster = new_cluster(|_| ());
+    cluster.hanging.insert(3);
+    cluster.run(1);
+    cluster.hanging.clear();
+    cluster.crash(3, 0);
+    cluster.down.insert(3);
+    assert_eq!(promises(&cluster).map(|promise| promise.is_some()), [true, true, false]);
+    wipe(&mut cluster, 1, 10);
+    cluster.run(LONG_WAIT);
+    cluster.down.clear();
+    cluster.notices.clear();
+    cluster
+}
+
+#[test]
+fn m12_no_server_advises_deleting_directories_while_the_last_promise_is_being_written() {
+    for sync_ticks in [HEARTBEAT_INTERVAL, 2 * LONG_WAIT] {
+        let mut cluster = with_last_promise_due();
+        cluster.hanging.insert(3);
+        cluster.run(sync_ticks);
+        cluster.hanging.clear();
+        cluster.persist(3, 1);
+        cluster.run(LONG_WAIT);
+        assert_eq!([1, 2, 3].map(|id| obstacles(&cluster, id)), [[], [], []], "{sync_ticks} ticks");
+        assert_eq!(cluster.leaders().len(), 1);
+    }
+}
+
+#[test]
+fn m12_the_advice_to_delete_directories_outlasts_the_reports() {
+    let mut cluster = with_last_promise_due();
+    // Server 1 gets the report of server 3, but no news of the founding that follows.
+    cluster.cut = vec![(2, 3), (3, 2)];
+    cluster.run(HEARTBEAT_INTERVAL);
+    cluster.reconnect();
+    cluster.isolate(1);
+    cluster.run(LONG_WAIT);
+    assert_eq!(cluster.leaders().len(), 1);
+    assert_eq!(notices(&cluster, 1, |notice| matches!(notice, Notice::FoundingBlocked(_))), []);
+}
+
 #[test]
 fn m12_no_server_advises_deleting_directories_while_one_has_data() {
     let mut cluster = with_data();

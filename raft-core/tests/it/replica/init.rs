@@ -42,11 +42,11 @@ fn list(ids: &[u64]) -> Configuration {
     ids.iter().fold(members, |members, id| members.with_address(NodeId(*id), address(*id)))
 }
 
-/// Calls `init` at each tick while a server is silent, but only for a few election timeouts.
+/// Calls `init` at each tick while the refusal is a temporary one, but only for a few election timeouts.
 fn init_with(servers: &mut Servers, on: u64, members: Option<&Configuration>) -> Result<(), InitRefusal> {
     for _ in 0..4 * ELECTION_TIMEOUT {
         match servers[on].init(members) {
-            Err(InitRefusal::Silent(_)) => servers.run(1),
+            Err(InitRefusal::Silent(_) | InitRefusal::Unsettled(_)) => servers.run(1),
             result => return result,
         }
     }
@@ -231,6 +231,8 @@ fn m12_an_init_names_a_silent_server_before_it_advises_deleting_directories() {
     let disk = servers.stop(2);
     assert_eq!(init(&mut servers, 3), Err(InitRefusal::Silent(NodeId(2))));
     servers.start(2, Some(disk), |_| ());
+    servers.run(ELECTION_TIMEOUT / 2);
+    assert_eq!(servers[3].init(None), Err(InitRefusal::Unsettled(NodeId(1))));
     assert_eq!(init(&mut servers, 3), Err(InitRefusal::OtherPromise(NodeId(1))));
 }
 
