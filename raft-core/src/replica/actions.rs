@@ -94,6 +94,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::Persist(write) => {
                 self.begun = write.id;
                 self.panics.record_write(&write.op);
+                self.record_dates(&write.op);
                 if let Err(error) = self.node.storage_mut().write(write) {
                     self.events.push_back(Event::WriteFailed(error));
                 }

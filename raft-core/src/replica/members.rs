@@ -107,7 +107,7 @@ impl Members {
             reached_at: BTreeMap::new(),
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             addresses: Addresses::new(node),
-            clocks: VoterClocks::default(),
+            clocks: VoterClocks::new(node),
             deferred: None,
             changes: 0,
             preference: Preference::default(),

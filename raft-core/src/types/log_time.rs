@@ -25,8 +25,9 @@ pub struct LogTime {
     /// The time for which the cluster has had a leader, slowed down while commits are overdue. It never goes back and
     /// never jumps. Use it for timers.
     pub now: Duration,
-    /// The time since 1970. This is the median of the voters' wall clocks, or the leader's own clock if it has readings
-    /// from fewer than three voters. It may jump or go back when those clocks are set, so use `now` for timers.
+    /// The time since 1970. This is the median of the voters' wall clocks. If the leader has only two readings, it's
+    /// the earlier one, unless only that one is well before the last date in the log. It may jump or go back when the
+    /// clocks are set, so use `now` for timers.
     pub unix: Duration,
     /// The event that has stopped `now` since the previous entry, or `None` if it has run without interruption.
     pub gap: Option<TimeGap>,

@@ -70,10 +70,18 @@ pub(crate) fn plan(seed: u64) -> RunPlan {
         shape.network.has_control_lane = true;
     }
 
-    // The faults are far enough apart that a restarted server hears from all voters before the next one stops.
     for second in (5..40).step_by(7) {
+        if chance(rng, 300) {
+            // After a power cut, the machines boot one after the other, so a leader may have only two readings.
+            for server in 1..=voters {
+                let down = between(rng, Time::ZERO, Time::secs(4));
+                plan =
+                    plan.with(Time::secs(second), InjectedFault::Crash { target: FaultTarget::Server(server), down });
+            }
+            continue;
+        }
         let server = if chance(rng, 500) { wrong } else { rng.random_range(1..=voters) };
-        let down = between(rng, Time::ZERO, Time::secs(2));
+        let down = between(rng, Time::ZERO, Time::secs(10));
         let fault = match rng.random_range(0..5) {
             0 => InjectedFault::Crash { target: FaultTarget::Leader, down },
             1 => InjectedFault::Crash { target: FaultTarget::Server(server), down },

@@ -1,8 +1,9 @@
 //! Compares the wall clocks of the voters, so that one wrong clock has no effect on the dates in the log (fault K4).
 //!
-//! A leader stamps its entries with the median of the voters' clocks, or with its own if it has fewer than three
-//! readings. Even its first entry can expire keys and must not wait, so every member tracks all the voters' clocks and
-//! keeps the last reading from a voter that has stopped.
+//! A leader stamps its entries with the median of the voters' clocks. If it has only two readings, the last date in its
+//! log decides between them (`clocks/last_date.rs`). Even its first entry can expire keys, so unless it's the only
+//! voter, it stamps nothing until it has a second reading. That rarely takes any time, because every member tracks all
+//! the voters' clocks and keeps the last reading from a voter that has stopped.
 //!
 //! The voter may have read its clock at any moment during the round trip, so each reading is a *range*. If this
 //! server's clock lies within that range, the two count as equal. If all clocks are synchronized, a leader thus uses
@@ -15,16 +16,21 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use core::time::Duration;
 
+use crate::node::Node;
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
+use crate::types::action::{RoleName, WriteOp};
 use crate::types::message::cluster_request::{ClockQuestion, Content};
 use crate::types::message::{Body, Message};
+use last_date::LastDate;
+
+mod last_date;
 
 /// The wall clocks of the other voters.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct VoterClocks {
     voters: BTreeMap<NodeId, VoterClock>,
     /// The messages for the next poll.
@@ -37,6 +43,7 @@ pub(super) struct VoterClocks {
     own_offset: Offset,
     /// The median is this server's offset, limited to this range. `None` while fewer than three clocks are known.
     median: Option<OffsetRange>,
+    last_date: LastDate,
 }
 
 /// The wall clock of one voter.
@@ -82,17 +89,52 @@ impl Message {
     }
 }
 
+impl VoterClocks {
+    pub(super) fn new(node: &Node<impl Storage>) -> Self {
+        Self {
+            voters: BTreeMap::new(),
+            received: VecDeque::new(),
+            is_check_due: false,
+            own_unix: None,
+            own_offset: 0,
+            median: None,
+            last_date: LastDate::of_log(node),
+        }
+    }
+
+    fn readings(&self) -> impl Iterator<Item = OffsetRange> + Clone {
+        self.voters.values().filter_map(|voter| voter.offset)
+    }
+}
+
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The time since 1970 by the median of the voters' wall clocks, as of the last [`poll`](Self::poll). It's
-    /// this server's own clock while it knows fewer than three.
+    /// The time since 1970 by the voters' wall clocks, as of the last [`poll`](Self::poll). It's this server's own
+    /// clock while it has no other reading.
     #[must_use]
     #[doc(hidden)]
     pub fn unix_time(&self) -> Duration {
         let clocks = &self.members.clocks;
         let own = clocks.own_unix.unwrap_or_default();
-        let Some(median) = clocks.median else { return own };
-        let unix = nanos(self.time) + offset(own, self.time).clamp(median.low, median.high);
-        Duration::from_nanos(u64::try_from(unix.max(0)).unwrap_or(u64::MAX))
+        let date_within = |range: OffsetRange| {
+            let unix = nanos(self.time) + offset(own, self.time).clamp(range.low, range.high);
+            Duration::from_nanos(u64::try_from(unix.max(0)).unwrap_or(u64::MAX))
+        };
+        if let Some(median) = clocks.median {
+            return date_within(median);
+        }
+        // Only a server that isn't a voter gets here with two other readings, and then its own clock doesn't count.
+        let mut dates = clocks.readings().map(date_within);
+        clocks.last_date.choose(dates.next().unwrap_or(own), dates.next().unwrap_or(own))
+    }
+
+    /// Whether this server must not stamp an entry yet, because it has no reading from any of the other voters.
+    pub(in crate::replica) fn awaits_second_clock(&self) -> bool {
+        self.members.clocks.readings().next().is_none() && !self.node.is_only_voter()
+    }
+
+    /// Records the dates in a write to the log.
+    pub(in crate::replica) fn record_dates(&mut self, write: &WriteOp) {
+        self.members.clocks.last_date.record_write(write);
     }
 
     /// Records this server's wall clock. The monotonic time must already be set.
@@ -120,6 +162,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Once per election timeout, makes the next poll check which voters are due.
     pub(super) fn tick_clocks(&mut self) {
         self.members.clocks.is_check_due |= self.node.now().is_multiple_of(self.election_timeouts(1));
+        // Writes are waiting, so a lost message is repeated without backoff.
+        if self.node.role() == RoleName::Leader && self.awaits_second_clock() && self.is_heartbeat_due() {
+            self.renew_clocks();
+        }
     }
 
     /// Keeps a message that [compares clocks](Message::compares_clocks) for the next poll.
@@ -168,8 +214,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let id = self.node.id();
         let members = self.node.configuration();
         let voters = &mut self.members.clocks.voters;
-        // A server that isn't a member can't lead, and the members may have no connection to it.
-        let is_tracked = |voter: NodeId| voter != id && members.is_voter(voter) && members.is_member(id);
+        // The members may have no connection to any other server. A leader stamps entries until its removal is committed.
+        let needs_clocks = members.is_member(id) || self.node.role() == RoleName::Leader;
+        let is_tracked = |voter: NodeId| voter != id && members.is_voter(voter) && needs_clocks;
         voters.retain(|voter, _| is_tracked(*voter));
         for voter in members.voters().iter().chain(members.voters_outgoing()).filter(|voter| is_tracked(**voter)) {
             voters.entry(*voter).or_default();
@@ -227,7 +274,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_voter = self.node.configuration().is_voter(self.node.id());
         let own = if is_voter { Some(OffsetRange { low: Offset::MIN, high: Offset::MAX }) } else { None };
         let clocks = &mut self.members.clocks;
-        let ranges = clocks.voters.values().filter_map(|voter| voter.offset).chain(own);
+        let ranges = clocks.readings().chain(own);
         // Limiting one value to each range and taking the median is the same as limiting it to the medians of the ends.
         let low = median(ranges.clone().map(|range| range.low));
         let high = median(ranges.map(|range| range.high));

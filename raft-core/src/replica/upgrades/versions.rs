@@ -219,6 +219,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.check_equal_states(version)?;
 
+        // The entry has a date. This refusal makes the origin ask again.
+        if self.awaits_second_clock() {
+            return Err(Refusal::NoCommitInTerm);
+        }
+
         // The node must accept the entry, which is an empty batch. The proposal itself is not empty (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
         self.node.proposal_refusal(false, entry_bytes).map_or(Ok(()), Err)

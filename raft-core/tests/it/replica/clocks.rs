@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use raft_core::MemStorage;
 use raft_core::machine::LogTime;
 use raft_core::replica::Outcome;
 use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 
-use crate::support::cluster::ELECTION_TIMEOUT;
+use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
 use crate::support::servers::{Servers, transfer};
 
 const DATE: Duration = Duration::from_secs(1_800_000_000);
@@ -96,17 +97,95 @@ fn k4_a_slow_response_does_not_shift_the_date() {
     assert_eq!(dates(&mut servers, 3), [DATE; 2]);
 }
 
-#[test]
-fn k4_a_leader_that_knows_two_clocks_uses_its_own_and_does_not_wait() {
-    let mut servers = calendars(third_is_ahead);
-    servers.stop(2);
-    servers.restart(3);
-    servers.run(2 * ELECTION_TIMEOUT);
+/// The ways in which the clock of server 3 is wrong: ahead, behind, and reset to 1970.
+const WRONG_CLOCKS: [fn(u64, Duration) -> Duration; 3] = [
+    third_is_ahead,
+    |id, now| if id == 3 { DATE + now - TWO_HOURS } else { DATE + now },
+    |id, now| if id == 3 { now } else { DATE + now },
+];
+
+fn make_leader(servers: &mut Calendars, id: u64) {
+    servers.converge();
     let leader = servers.leader();
-    if leader != 3 {
-        assert_eq!(servers.call(leader, transfer(Some(3))), Outcome::Done);
+    if leader != id {
+        assert_eq!(servers.call(leader, transfer(Some(id))), Outcome::Done);
     }
-    assert_eq!(dates(&mut servers, 3), [DATE + TWO_HOURS; 2]);
+}
+
+/// Stops all servers for a minute, and starts the servers 2 and 3 with these clocks. Returns the disk of server 1.
+fn cut_power(servers: &mut Calendars, wall_clock: fn(u64, Duration) -> Duration) -> MemStorage {
+    let disk = servers.stop(1);
+    servers.now += Duration::from_secs(60);
+    servers.wall_clock = wall_clock;
+    (2..=3).for_each(|id| servers.restart(id));
+    disk
+}
+
+#[test]
+fn k4_of_two_clocks_the_right_one_counts_whichever_server_leads() {
+    for (kind, wall_clock) in WRONG_CLOCKS.into_iter().enumerate() {
+        for (leader, has_snapshot) in [(2, false), (3, false), (2, true), (3, true)] {
+            let mut servers = calendars(|_, now| DATE + now);
+            dates(&mut servers, 1);
+            servers.converge();
+            servers.running.values_mut().filter(|_| has_snapshot).for_each(|server| server.create_snapshot());
+            servers.settle();
+
+            let disk = cut_power(&mut servers, wall_clock);
+            make_leader(&mut servers, leader);
+            assert_eq!(dates(&mut servers, leader), [DATE; 2], "clock {kind}, leader {leader}");
+            servers.start(1, Some(disk), |_| ());
+            servers.converge();
+            assert_eq!(dates(&mut servers, 1), [DATE; 2], "clock {kind}, leader {leader}");
+        }
+    }
+}
+
+#[test]
+fn k4_a_right_clock_may_be_a_little_behind_the_last_date() {
+    const SKEW: Duration = Duration::from_secs(5);
+    let mut servers = calendars(|id, now| if id == 2 { DATE + now - SKEW } else { third_is_ahead(id, now) });
+    assert_eq!(dates(&mut servers, 1), [DATE; 2]);
+    servers.stop(1);
+    servers.restart(3);
+    make_leader(&mut servers, 3);
+    assert_eq!(dates(&mut servers, 3)[0], DATE - SKEW);
+}
+
+#[test]
+fn k4_the_earlier_of_two_clocks_counts_if_both_precede_the_last_date() {
+    let mut servers = calendars(|_, now| DATE + now + 2 * TWO_HOURS);
+    dates(&mut servers, 1);
+    cut_power(&mut servers, third_is_ahead);
+    make_leader(&mut servers, 3);
+    assert_eq!(dates(&mut servers, 3)[0], DATE);
+}
+
+#[test]
+fn k4_a_clock_in_1970_is_ignored_even_if_the_log_has_no_date() {
+    let mut servers = calendars(|_, now| DATE + now);
+    cut_power(&mut servers, WRONG_CLOCKS[2]);
+    make_leader(&mut servers, 3);
+    assert_eq!(dates(&mut servers, 3), [DATE; 2]);
+}
+
+#[test]
+fn k4_a_leader_stamps_nothing_until_it_has_a_second_reading() {
+    for wall_clock in WRONG_CLOCKS {
+        let mut servers = calendars(|_, now| DATE + now);
+        dates(&mut servers, 1);
+        cut_power(&mut servers, wall_clock);
+        servers.is_lost = |message| message.to.0 == 3 && message.to_string().contains("clock:");
+        make_leader(&mut servers, 3);
+        let request = servers.submit(3, &encode(&()).unwrap());
+        servers.run(20 * ELECTION_TIMEOUT);
+        assert_eq!(servers.outcomes.get(&request), None);
+
+        servers.is_lost = |_| false;
+        servers.run(HEARTBEAT_INTERVAL);
+        assert!(matches!(servers.outcomes[&request], Outcome::Applied { .. }));
+        assert_eq!(dates(&mut servers, 3), [DATE; 2]);
+    }
 }
 
 #[test]

@@ -768,7 +768,15 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("DateFromOwnClock", "K4")
             .effect("A leader stamps its entries with its own wall clock: if that is wrong, keys expire early.")
             .in_file("raft-core/src/replica/members/clocks.rs")
-            .replace("if count < 3 {", "if count < usize::MAX {"),
+            .replace("if let Some(median) = clocks.median {", "if !own.is_zero() { return own; }\n if let Some(median) = clocks.median {"),
+        SeededBug::new("LaterOfTwoClocks", "K4")
+            .effect("A leader with two readings takes the later one: a clock that is ahead expires keys early.")
+            .in_file("raft-core/src/replica/members/clocks/last_date.rs")
+            .replace("if has_passed(earlier) && !has_passed(later) {", "if !has_passed(later) {"),
+        SeededBug::new("LastDateIgnored", "K4")
+            .effect("A leader with two readings follows a clock that has gone back: new keys expire early.")
+            .in_file("raft-core/src/replica/members/clocks/last_date.rs")
+            .replace("if has_passed(earlier) && !has_passed(later) {", "if has_passed(earlier) && false {"),
         SeededBug::new("SlowCommitsIgnored", "P8")
             .effect("A server admits a bulk load however slowly it commits: renewals wait until their leases expire.")
             .in_file("raft-core/src/replica/writes/congestion.rs")
