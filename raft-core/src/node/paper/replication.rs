@@ -81,7 +81,7 @@ impl<S: Storage> Node<S> {
             .collect();
         let last = entries.last().map_or(first, |entry| entry.index);
         if let Role::Leader(leader) = &mut self.role {
-            leader.uncommitted.add(last, bytes);
+            leader.uncommitted.add_proposal(&entries, bytes);
         }
         self.emit(|| Action::ProposalAppended { first, last, term });
         self.append_as_leader(entries)

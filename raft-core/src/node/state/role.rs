@@ -21,7 +21,7 @@ use crate::node::state::read_rounds::ReadRounds;
 use crate::node::state::state_digests::StateDigests;
 use crate::types::action::RoleName;
 use crate::types::event::MembershipChange;
-use crate::types::{LogIndex, NodeId, WriteId};
+use crate::types::{Entry, LogIndex, NodeId, WriteId};
 
 /// The role of a server, with its volatile state.
 #[derive(Clone, Debug)]
@@ -96,7 +96,7 @@ pub(crate) struct Promotion {
 /// the leadership, so entries that another leader removes cannot stay in it forever (fault L12).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uncommitted {
-    /// Last index and size in bytes of each proposal.
+    /// Last index and size in bytes of each proposal, or of each entry of a large one.
     proposals: VecDeque<(LogIndex, usize)>,
     bytes: usize,
 }
@@ -208,8 +208,21 @@ impl Uncommitted {
         self.bytes == 0 || self.bytes.saturating_add(bytes) <= max
     }
 
-    /// Counts a proposal that ends at the entry `last`.
-    pub(crate) fn add(&mut self, last: LogIndex, bytes: usize) {
+    /// Counts a proposal whose `entries` have this size.
+    pub(crate) fn add_proposal(&mut self, entries: &[Entry], bytes: usize) {
+        /// A proposal up to this size counts as a whole, which saves work per entry. A larger one may take seconds to
+        /// commit on a slow disk, and its first entries must not count all that time.
+        const WHOLE_BYTES_MAX: usize = 64 << 10;
+
+        if bytes > WHOLE_BYTES_MAX {
+            entries.iter().for_each(|entry| self.add(entry.index, entry.counted_bytes()));
+        } else if let Some(last) = entries.last() {
+            self.add(last.index, bytes);
+        }
+    }
+
+    /// Counts these bytes until the entry `last` is committed.
+    fn add(&mut self, last: LogIndex, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.proposals.push_back((last, bytes));
     }
@@ -225,6 +238,7 @@ impl Uncommitted {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{Payload, Term};
 
     #[test]
     fn the_first_vote_of_each_server_counts() {
@@ -251,6 +265,17 @@ mod tests {
         assert_eq!(uncommitted.bytes(), 3, "a proposal counts until its last entry is committed");
         uncommitted.remove_committed(LogIndex(5));
         assert_eq!(uncommitted.bytes(), 0);
+    }
+
+    #[test]
+    fn the_committed_entries_of_a_large_proposal_do_not_count() {
+        let payload = Payload::Command(alloc::vec![7; 50_000].into());
+        let entries = [1, 2, 3].map(|index| Entry { index: LogIndex(index), term: Term(1), payload: payload.clone() });
+        let entry_bytes = entries[0].counted_bytes();
+        let mut uncommitted = Uncommitted::default();
+        uncommitted.add_proposal(&entries, 3 * entry_bytes);
+        uncommitted.remove_committed(LogIndex(2));
+        assert_eq!(uncommitted.bytes(), entry_bytes);
     }
 
     #[test]
