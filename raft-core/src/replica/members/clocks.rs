@@ -56,6 +56,8 @@ struct VoterClock {
     attempts: u32,
     /// The tick of its last response, until its next question.
     responded_at: Option<u64>,
+    /// The newest question that it has sent.
+    last_question: Option<ClockQuestion>,
 }
 
 /// A message about clocks that waits for the next poll.
@@ -201,7 +203,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 Received::Question { question, is_other_disk } => {
                     self.send_cluster_message(from, None, Content::Clock(question, own_unix));
                     if !is_other_disk {
-                        self.ask_in_return(from);
+                        self.ask_in_return(from, question);
                     }
                 }
                 Received::Response(question, unix) => self.record_clock(from, question, unix),
@@ -239,10 +241,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Asks a voter that has just asked this server, because it may have restarted or its clock may have jumped. A
     /// question that follows the voter's response is itself a return question, and ends the exchange.
-    fn ask_in_return(&mut self, id: NodeId) {
+    fn ask_in_return(&mut self, id: NodeId, question: ClockQuestion) {
         let now = self.node.now();
         let interval = u64::from(self.node.config().heartbeat_ticks);
         let Some(voter) = self.members.clocks.voters.get_mut(&id) else { return };
+        // If each copy of a question caused another one, a network that duplicates messages would never fall silent.
+        if voter
+            .last_question
+            .is_some_and(|last| last.boot_id == question.boot_id && last.asked_at >= question.asked_at)
+        {
+            return;
+        }
+        voter.last_question = Some(question);
         let responded_at = voter.responded_at.take();
         if responded_at.is_none_or(|tick| now >= tick + interval) {
             self.ask_for_clock(id);
@@ -266,7 +276,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let measured = OffsetRange { low: offset(unix, self.time), high: offset(unix, question.asked_at) };
         // A slow response must not blur a precise result. One that contradicts it shows that the clock has changed.
         let offset = voter.offset.and_then(|known| known.intersection(measured)).unwrap_or(measured);
-        *voter = VoterClock { offset: Some(offset), ask_at, attempts: 0, responded_at: Some(now) };
+        *voter = VoterClock { offset: Some(offset), ask_at, attempts: 0, responded_at: Some(now), ..*voter };
         self.update_median();
     }
 

@@ -80,6 +80,8 @@ fn k4_a_jump_of_the_leaders_clock_has_no_effect_but_one_of_all_clocks_has() {
     let mut servers = calendars(|_, now| DATE + now);
     servers.wall_clock = |id, now| if id == 1 { DATE + now + TWO_HOURS } else { DATE + now };
     assert_eq!(dates(&mut servers, 1), [DATE; 2]);
+    // Two questions from the same instant would count as copies.
+    servers.run(1);
     servers.wall_clock = |_, now| DATE + now + TWO_HOURS;
     servers.settle();
     assert_eq!(dates(&mut servers, 1), [DATE + TWO_HOURS; 2]);
