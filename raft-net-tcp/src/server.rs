@@ -61,6 +61,7 @@ mod status;
 mod thread_choice;
 mod transport;
 mod tunnel;
+mod user_check;
 
 pub use accepted_socket::AcceptedSocket;
 pub use anonymous::AnonymousConnections;

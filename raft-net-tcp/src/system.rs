@@ -4,6 +4,22 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
+cfg_select! {
+    target_os = "linux" => {
+        mod socket_owner;
+        pub(crate) use socket_owner::is_socket_of_other_user;
+    }
+    _ => {
+        /// Only Linux reports the owner of a TCP socket.
+        pub(crate) fn is_socket_of_other_user(
+            _address: std::net::SocketAddr,
+            _connected_to: std::net::SocketAddr,
+        ) -> std::io::Result<bool> {
+            Ok(false)
+        }
+    }
+}
+
 /// Whether a listener sets `SO_REUSEADDR`. A restarted server must get its port while the connections of its last run
 /// are still in `TIME_WAIT`. Windows allows that anyway, and the option would let it take the port of a running server.
 pub(crate) const REUSE_ADDRESS: bool = cfg!(unix);

@@ -137,7 +137,8 @@ impl From<&KvError> for Exit {
                 | ClientError::WrongAddress { .. }
                 | ClientError::Malformed { .. }
                 | ClientError::Rejected {
-                    refusal: HandshakeRefusal::NotCertified | HandshakeRefusal::WrongVersion { .. },
+                    refusal:
+                        HandshakeRefusal::NotCertified | HandshakeRefusal::OtherUser | HandshakeRefusal::WrongVersion { .. },
                     ..
                 },
             ) => Self::Failed,

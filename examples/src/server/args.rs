@@ -58,10 +58,11 @@ pub struct ServerArgs {
     pub(crate) prefer_leader: Option<u64>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
-    /// Allow unsecured connections from other machines
+    /// Allow unsecured connections from other machines and other users
     ///
-    /// Other machines can then connect without TLS. While authentication is disabled, they can also use the Redis and
-    /// etcd ports without a certificate. Anyone who can reach an unsecured port can read and erase all of your data.
+    /// Other machines, and other users of this machine, can then connect without TLS. While authentication is disabled,
+    /// other machines can also use the Redis and etcd ports without a certificate. Anyone who can reach an unsecured
+    /// port can read and erase all of your data.
     #[arg(long, help_heading = "Security", hide_short_help = true)]
     pub(crate) insecure: bool,
     /// Accept Redis clients on this port

@@ -42,6 +42,7 @@ mod moves;
 mod narrow_links;
 mod old_copies;
 mod old_watches;
+mod other_users;
 mod passwords;
 mod prompt;
 mod redis_clients;

@@ -25,7 +25,12 @@ impl Client {
             match self.begin_init().await {
                 Ok(true) => return self.wait_for_first_entries().await.map(|()| true),
                 Ok(false) => return Ok(false),
-                Err(error @ ClientError::Rejected { refusal: HandshakeRefusal::NotCertified, .. }) => {
+                Err(
+                    error @ ClientError::Rejected {
+                        refusal: HandshakeRefusal::NotCertified | HandshakeRefusal::OtherUser,
+                        ..
+                    },
+                ) => {
                     return Err(error);
                 }
                 // A server may still be starting, or a concurrent request may have created the cluster.

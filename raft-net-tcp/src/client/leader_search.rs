@@ -338,12 +338,15 @@ impl LeaderSearch {
 
     /// Handles a failure to connect to `server`: updates `last_error`, or fails if the client is misconfigured.
     fn on_not_sent(&mut self, server: NodeId, error: &HandshakeError) -> Result<(), ClientError> {
-        // A retry does not correct a wrong cluster, version or certificate. But if an earlier copy may have taken
-        // effect, the search continues, because another server may still give the result.
+        // A retry does not correct a wrong cluster, version, certificate or user. But if an earlier copy may have
+        // taken effect, the search continues, because another server may still give the result.
         if let HandshakeError::Refused(refusal) | HandshakeError::Refusing(refusal) = error
             && matches!(
                 refusal,
-                HandshakeRefusal::WrongCluster | HandshakeRefusal::WrongVersion { .. } | HandshakeRefusal::NotCertified
+                HandshakeRefusal::WrongCluster
+                    | HandshakeRefusal::WrongVersion { .. }
+                    | HandshakeRefusal::NotCertified
+                    | HandshakeRefusal::OtherUser
             )
             && !self.outcome_unknown
         {

@@ -170,7 +170,13 @@ impl Endpoint {
         // Servers always name group 0, because all groups share their connections.
         let hello = Hello { version: PROTOCOL_VERSION, cluster, sender, receiver, role, group: GroupId(0), process };
         let TcpOptions { tls, streams, .. } = &self.tcp.options;
-        handshake::connect(&target.address.address, Some(target.peer), tls.as_ref(), streams.as_ref(), hello).await
+        let address = &target.address.address;
+        let connection = handshake::connect(address, Some(target.peer), tls.as_ref(), streams.as_ref(), hello).await?;
+        // A probe carries no data, and its other side closes it at once.
+        if role != Role::Probe && self.is_from_other_user(&connection.socket, 0).await? {
+            return Err(HandshakeError::Refusing(HandshakeRefusal::OtherUser));
+        }
+        Ok(connection)
     }
 
     /// Records which process has responded at the address, and serves the connection. Returns when that ends, or

@@ -92,6 +92,9 @@ impl Endpoint {
         };
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
+        if self.is_from_other_user(&socket, thread.number).await? {
+            return handshake::refuse(&mut socket, HandshakeRefusal::OtherUser).await;
+        }
         let certificate = certificate.or(verified.map(|owner| PeerCertificate::of_verified(owner, &hello)));
         let response = hello.response(self.policy.this, self.policy.process);
 

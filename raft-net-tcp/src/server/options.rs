@@ -31,8 +31,9 @@ pub struct TcpOptions {
     /// The certificates of further ports, such as those for Redis and etcd clients. Unless such a port has a loopback
     /// address, it needs client certificates, or TLS and passwords, or [`insecure`](Self::insecure).
     pub port_security: PortSecurity,
-    /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read
-    /// and erase all data.
+    /// Accept connections from other machines and other users without [`tls`](Self::tls). Everybody who reaches the
+    /// port can then read and erase all data. Without either option, a server on Linux only accepts its own user and
+    /// root.
     pub insecure: bool,
     /// Artificial latency of each message to another server. Responses to clients have none.
     pub delay: Duration,

@@ -149,6 +149,13 @@ pub enum HandshakeRefusal {
     /// Both servers have dialed, and keep the connection of the one with the higher id.
     #[error("the two servers are already connected")]
     AlreadyConnected,
+    /// The two sides belong to different users of one Linux machine, and the server has neither TLS nor the option
+    /// [`insecure`](crate::TcpOptions::insecure).
+    #[error(
+        "the other side belongs to another user of this machine, and a server without TLS only accepts its own user and \
+         root: use TLS (--tls), or start the server with the option `insecure` (--insecure) on its loopback address"
+    )]
+    OtherUser,
 }
 
 /// Reasons why a handshake failed.
@@ -389,6 +396,10 @@ pub(crate) async fn connect(
             Ok(connection) => return Ok(connection),
             // The address hasn't failed, so dial again at once. The caller never sees this refusal.
             Err(error) if let Some(version) = hello.fallback_version(&error) => hello.version = version,
+            // A plain TCP connection has no certificate, so this stands for the refusal of our user (see `refuse`).
+            Err(HandshakeError::Refused(HandshakeRefusal::NotCertified)) if tls.is_none() => {
+                return Err(HandshakeError::Refused(HandshakeRefusal::OtherUser));
+            }
             Err(error) => {
                 first_error = first_error.or(Some(error));
                 failed.push(reached);
@@ -435,7 +446,9 @@ pub(crate) async fn dial(
 
 /// Sends a refusal, and ends the output. Always returns an error, so that a caller can return the result.
 pub(crate) async fn refuse<R>(socket: &mut impl Stream, refusal: HandshakeRefusal) -> Result<R, HandshakeError> {
-    send(socket, FrameKind::Refusal, &refusal).await?;
+    // The previous release can't decode `OtherUser`. `connect` translates it back.
+    let sent = if refusal == HandshakeRefusal::OtherUser { HandshakeRefusal::NotCertified } else { refusal };
+    send(socket, FrameKind::Refusal, &sent).await?;
     socket.shutdown().await?;
     Err(HandshakeError::Refusing(refusal))
 }
