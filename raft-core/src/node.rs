@@ -152,7 +152,7 @@ impl<S: Storage> Node<S> {
     /// [`Action::Apply`] begins with the next entry. A state that survives restarts must skip the entries that it has.
     ///
     /// # Errors
-    /// The configuration is invalid, or the storage cannot be read.
+    /// The configuration is invalid, or the storage cannot be read or belongs to another server.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         config.validate()?;
         let on_disk = storage.hard_state()?;
@@ -165,6 +165,7 @@ impl<S: Storage> Node<S> {
         };
         let HardState { current_term, voted_for, has_joined, .. } = stored;
         let configurations = Configurations::open(&storage)?;
+        configurations.check_owner(config.id, storage.incarnation())?;
         let log = Log::open(&storage, config.tail_bytes)?;
         check_log(&log, current_term)?;
 

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_net_tcp::ServerError;
+use rustix::process::Signal;
 
 use crate::support::{
-    DEADLINE, Process, ProgramOutput, free_ports, program, run_program, wait_for, wait_until, wait_within,
+    Cluster, DEADLINE, Process, ProgramOutput, contents, free_ports, program, run_program, wait_for, wait_until,
+    wait_within,
 };
 
 /// The machines, as an operator sees them.
@@ -171,4 +173,31 @@ impl Drop for StopWriter<'_> {
     fn drop(&mut self) {
         self.0.is_done.store(true, Ordering::Relaxed);
     }
+}
+
+#[test]
+fn servers_refuse_swapped_directories_and_leave_them_unchanged() {
+    let mut cluster = Cluster::storing(3, "'a'", "1");
+    cluster.converged();
+    for id in 1..=3 {
+        cluster.server(id).signal(Signal::TERM);
+        cluster.wait_for_exit(id);
+    }
+    let swap = |cluster: &Cluster| {
+        for (from, to) in [(2, 9), (3, 2), (9, 3)] {
+            std::fs::rename(cluster.server_dir(from), cluster.server_dir(to)).unwrap();
+        }
+    };
+
+    swap(&cluster);
+    for (id, owner) in [(2, 3), (3, 2)] {
+        let before = contents(&cluster.server_dir(id));
+        let refusal = format!("these are the files of server {owner}, but this is server {id}");
+        run_program(&mut cluster.server_command(id), "").code(1).logs(&refusal);
+        assert!(contents(&cluster.server_dir(id)) == before, "the files have changed");
+    }
+
+    swap(&cluster);
+    cluster.start_all();
+    assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "1");
 }

@@ -146,6 +146,17 @@ pub enum StartError {
          (--join)"
     )]
     OtherCluster,
+    /// The storage's own log records its disk as that of another server, for example because two volumes were swapped.
+    #[error(
+        "these are the files of server {owner}, but this is server {id}: start it with its own directory, or with the id \
+         {owner}"
+    )]
+    OtherOwner {
+        /// This server.
+        id: NodeId,
+        /// The server to which the storage belongs.
+        owner: NodeId,
+    },
 }
 
 /// An intact entry that this program cannot decode. A server that skipped it would have another state than those that

@@ -7,9 +7,9 @@
 use alloc::vec::Vec;
 
 use crate::traits::storage::Storage;
-use crate::types::error::StorageError;
+use crate::types::error::{StartError, StorageError};
 use crate::types::quorum::Configuration;
-use crate::types::{Entry, LogIndex, Payload};
+use crate::types::{Entry, Incarnation, LogIndex, NodeId, Payload};
 
 /// Configurations with the index of their entry, from the last applied one on.
 #[derive(Clone, Debug)]
@@ -55,6 +55,24 @@ impl Configurations {
     pub(crate) fn at(&self, index: LogIndex) -> Option<&Configuration> {
         let all = self.earlier.iter().chain(core::iter::once(&self.current));
         all.rev().find(|(from, _)| *from <= index).map(|(_, configuration)| configuration)
+    }
+
+    /// Checks that the storage of server `id` isn't that of another server. The newest configuration that records its
+    /// `disk` decides, so the disk of a removed member keeps its owner until the log is compacted.
+    pub(crate) fn check_owner(&self, id: NodeId, disk: Incarnation) -> Result<(), StartError> {
+        if !disk.is_known() {
+            return Ok(());
+        }
+        for (_, members) in self.earlier.iter().chain([&self.current]).rev() {
+            // Two members have the same incarnation if one began as a copy of the other.
+            if members.incarnation(id) == disk {
+                return Ok(());
+            }
+            if let Some(owner) = members.members().into_iter().find(|member| members.incarnation(*member) == disk) {
+                return Err(StartError::OtherOwner { id, owner });
+            }
+        }
+        Ok(())
     }
 
     /// Whether the server may campaign. `is_voter` tells whether it is a voter in a given configuration.

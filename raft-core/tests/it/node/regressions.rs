@@ -57,6 +57,22 @@ fn the_messages_that_wait_for_a_hanging_disk_are_limited() {
 }
 
 #[test]
+fn a_node_refuses_the_storage_of_another_server() {
+    let start = |id, disk, recorded: [u64; 2]| {
+        let members = Configuration::new([NodeId(1), NodeId(2)])
+            .with_incarnation(NodeId(1), Incarnation(recorded[0]))
+            .with_incarnation(NodeId(2), Incarnation(recorded[1]));
+        Node::new(Config::new(NodeId(id)), MemStorage::new(members, Incarnation(disk))).err()
+    };
+    for id in [1, 9] {
+        assert_eq!(start(id, 22, [11, 22]), Some(StartError::OtherOwner { id: NodeId(id), owner: NodeId(2) }));
+    }
+    assert_eq!(start(2, 22, [11, 22]), None);
+    assert_eq!(start(2, 33, [11, 22]), None, "a new disk has no owner yet");
+    assert_eq!(start(2, 11, [11, 11]), None, "a member may have begun as a copy of another one");
+}
+
+#[test]
 fn a_log_with_a_higher_term_than_the_hard_state_is_reported_as_damaged() {
     let mut storage = storage(1, &[1, 3], 3);
     let older = raft_core::storage::WriteOp::HardState(HardState { current_term: Term(2), ..HardState::default() });
