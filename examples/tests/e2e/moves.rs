@@ -201,3 +201,22 @@ fn servers_refuse_swapped_directories_and_leave_them_unchanged() {
     cluster.start_all();
     assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "1");
 }
+
+#[test]
+fn the_status_names_the_command_that_records_a_missing_address() {
+    let mut cluster = Cluster::with_spare_ports(1, 2);
+    cluster.start_server(1);
+    cluster.client(1, &["put", "'a'", "1"]).ok();
+    cluster.own_options.insert(1, vec!["--join".into()]);
+    cluster.own_options.insert(2, vec![cluster.peers_option(&[2])]);
+    (1..=2).for_each(|id| cluster.start_server(id));
+    cluster.client(1, &["add", "2", &cluster.address(2)]).ok();
+
+    let status = || cluster.client(1, &["-o", "repr", "status"]);
+    wait_until("the remark", || status().stdout.contains("run `raftkv client add 1 "));
+    cluster.client(1, &["add", "1", &cluster.address(1)]).ok();
+    wait_until("a status without the remark", || {
+        let status = status();
+        status.status.success() && !status.stdout.contains("raftkv client add")
+    });
+}

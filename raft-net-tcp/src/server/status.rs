@@ -8,7 +8,7 @@ use raft_core::{LogIndex, Term};
 use raft_kv::BlockLog;
 use raft_kv::log::FileDisk;
 use raft_runtime::internals::ServerView;
-use raft_runtime::{Error, Inbox};
+use raft_runtime::{Error, Inbox, RaftOptions};
 
 use super::TcpState;
 use crate::tls;
@@ -39,6 +39,7 @@ impl TcpState {
             sync_time,
         };
         let mut remarks = remarks(&status, details.quota_bytes);
+        remarks.extend(missing_addresses(&status, inbox.options()));
         remarks.extend(tls::expiry_warnings(self.options.tls.as_ref(), &self.options.port_security));
         let peers = self.peers.lock();
         remarks.extend(peers.round_trip_remark(members.members(), timeout));
@@ -97,6 +98,24 @@ fn remarks(status: &Status, quota_bytes: Option<u64>) -> Vec<String> {
         remarks.push(format!("nearly full: the data use {percent} % of the quota. Delete data, or raise the quota"));
     }
     remarks
+}
+
+/// Returns a line for each other voter whose address is neither in this server's list nor in the log. As the leader,
+/// this server couldn't verify that an empty disk under that id is the member, so it wouldn't let it rejoin.
+///
+/// The address isn't recorded automatically, because an entry in the log would override the lists of all servers.
+fn missing_addresses(status: &Status, options: &RaftOptions) -> impl Iterator<Item = String> {
+    let members = &status.configuration;
+    let is_listed = |id| options.members.iter().any(|(listed, _)| *listed == id);
+    let has_address = move |id| id == status.id || members.address(id).is_some() || is_listed(id);
+    status.members.iter().filter(move |member| members.is_voter(member.id) && !has_address(member.id)).map(|member| {
+        let id = member.id;
+        let address = member.address.as_deref().unwrap_or("ADDRESS");
+        format!(
+            "no address is listed or logged for server {id}, so it may be unable to rejoin if it loses its disk: run \
+             `raftkv client add {id} {address}`"
+        )
+    })
 }
 
 /// Returns the terms at the end of the log, oldest first, as far back as the storage can provide them.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raft_core::error::InitRefusal;
 use raft_core::message::Body;
+use raft_core::status::Readiness;
 use raft_core::{LogIndex, NodeId};
 use raft_runtime::{Error, InitError, Raft, RaftOptions, Rejection};
 use tokio::time::sleep;
@@ -135,6 +136,24 @@ async fn one_init_with_members_brings_together_servers_that_list_only_themselves
             assert_eq!(journal(other).await, [7]);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn m10_a_sole_founder_rejoins_servers_that_do_not_list_it() {
+    let network = Network::default();
+    let [one, two, _three] = start_three_alone(&network).await;
+    assert!(one.init().await.unwrap());
+    for id in [2, 3] {
+        one.add_member(id, &id.to_string()).await.unwrap();
+    }
+    one.shutdown().await.unwrap();
+    sleep(DEFAULT_TIMEOUT).await;
+    two.write(Command::Push(7)).await.unwrap();
+
+    let one = network.wipe(&one, joins_alone).await;
+    sleep(DEFAULT_TIMEOUT).await;
+    assert_eq!(status(&one).readiness, Readiness::Ready);
+    assert_eq!(journal(&one).await, [7]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -49,6 +49,7 @@ use crate::node::Node;
 use crate::node::state::founding::Founding;
 use crate::traits::storage::Storage;
 use crate::types::action::HardState;
+use crate::types::config::Config;
 use crate::types::founding::{EmptyServer, InitRefusal, ListSource, Proposal};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
@@ -331,8 +332,16 @@ impl<S: Storage> Node<S> {
     }
 
     /// Returns the servers in [`Config::addresses`](crate::Config::addresses).
+    ///
+    /// A list of only this server includes its address. The members that are added later may not list this server, and
+    /// a leader needs a listed or logged address to let it rejoin with a new disk.
     fn own_list(&self) -> Configuration {
-        Configuration::new(self.config.addresses.keys().copied())
+        let Config { id, addresses, .. } = &self.config;
+        let list = Configuration::new(addresses.keys().copied());
+        match addresses.get(id) {
+            Some(address) if addresses.len() == 1 => list.with_address(*id, address),
+            _ => list,
+        }
     }
 }
 
