@@ -75,7 +75,7 @@ type StoredChange<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 /// "kvstate" and, in the highest byte, the version of the format.
 pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x09");
 
-/// The format until version 2 of the store is active, which release 0.4.0 can read.
+/// The format until version 2 of the store is active.
 pub(super) const FORMAT_OF_VERSION_1: u64 = u64::from_le_bytes(*b"kvstate\x08");
 
 /// A restore first drops a store above this size, so that the memory need not hold two large states. A smaller one
