@@ -95,8 +95,8 @@
 //! depth. It does the same for the ordered collections of `arrayvec`, `im`, `imbl`, `indexmap`, `smallvec` and
 //! `tinyvec`, and for `serde_json::Value`. It ignores the order of other collections, such as `HashSet`, `HashMap` and
 //! `BinaryHeap`, and of all collections in replies. A cluster that hasn't
-//! [adopted the new rules](raft_core::StateMachine::adopt_new_rules) yet, such as one that was created with an older
-//! `initial_version`, only starts comparing the order when you next activate a version.
+//! [adopted the new rules](raft_core::StateMachine::adopt_new_rules) yet only starts comparing the order when you next
+//! activate a version.
 //!
 //! A type that serializes a copy of itself may be writing a set as a list, so the order is ignored wherever the
 //! serializer can't rule out a copy. To compare it in these places, define [`Application::checksum`]:
