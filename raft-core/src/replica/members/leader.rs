@@ -271,7 +271,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.check_new_member(id)?;
         }
 
-        let addresses = if address.is_empty() { Vec::new() } else { Vec::from([(id, String::from(address))]) };
+        let mut addresses = if address.is_empty() { Vec::new() } else { Vec::from([(id, String::from(address))]) };
+        if !current.is_member(id) {
+            addresses.extend(self.moved_address_of_sole_member());
+        }
         let with_member = |members: &Configuration| {
             let mut change = without_member(members, id);
             let ids = if role == MemberRole::Voter { &mut change.voters } else { &mut change.learners };
@@ -286,6 +289,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A new voter joins the pending change. A change that is based on the current members would cancel it.
         let base = self.pending_change().map_or_else(|| current.clone(), MembershipChange::configuration);
         Ok(Plan::Change { change: with_member(&base), deferred: None })
+    }
+
+    /// Returns this server's new address if it's the only member, and has moved since its address was logged. A server
+    /// that it adds would otherwise look for it at the old one.
+    fn moved_address_of_sole_member(&self) -> Option<(NodeId, String)> {
+        let id = self.node.id();
+        let current = self.node.configuration();
+        let logged = current.address(id)?;
+        let used = self.address_of(id)?.address;
+        if current.members() == [id] && used != logged { Some((id, used)) } else { None }
     }
 
     /// Whether the log has this address, and this server's list has not replaced it since.

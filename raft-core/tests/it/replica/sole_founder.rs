@@ -126,3 +126,27 @@ fn m12_a_voter_that_lists_only_itself_again_gets_a_warning() {
     servers.run(ELECTION_TIMEOUT);
     assert_eq!(servers.count(1, &Notice::WouldFoundAlone), 1);
 }
+
+#[test]
+fn a_sole_member_that_has_moved_logs_its_new_address_when_it_adds_a_server() {
+    let mut servers = Servers::stopped(|_| Sum::default());
+    let start_at = |servers: &mut Servers, storage, own: &str| {
+        servers.start(1, Some(storage), |config| {
+            config.is_initial_member = false;
+            config.addresses = [(NodeId(1), own.into())].into();
+        });
+    };
+    start_at(&mut servers, disk(0, 77), "old");
+    while servers[1].init(None).is_err() {
+        servers.run(1);
+    }
+    servers.converge();
+    assert_eq!(servers[1].node().configuration().address(NodeId(1)), Some("old"));
+
+    let storage = servers.stop(1);
+    start_at(&mut servers, storage, "new");
+    servers.converge();
+    servers.join(2);
+    assert_eq!(servers.call(1, add(2)), Outcome::Done);
+    assert_eq!(servers[1].node().configuration().address(NodeId(1)), Some("new"));
+}
