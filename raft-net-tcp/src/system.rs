@@ -7,11 +7,11 @@ use tokio::net::TcpStream;
 cfg_select! {
     target_os = "linux" => {
         mod socket_owner;
-        pub(crate) use socket_owner::is_socket_of_other_user;
+        pub use socket_owner::is_socket_of_other_user;
     }
     _ => {
         /// Only Linux reports the owner of a TCP socket.
-        pub(crate) fn is_socket_of_other_user(
+        pub fn is_socket_of_other_user(
             _address: std::net::SocketAddr,
             _connected_to: std::net::SocketAddr,
         ) -> std::io::Result<bool> {

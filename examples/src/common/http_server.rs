@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Request};
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -24,6 +24,13 @@ use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::system;
+
+/// The two addresses of a request's connection. Each request has them as an extension.
+#[derive(Clone, Copy)]
+pub(crate) struct ConnectionEnds {
+    pub(crate) client: SocketAddr,
+    pub(crate) server: SocketAddr,
+}
 
 /// Serves HTTP from a thread of its own, which also runs `background`, until the program ends.
 ///
@@ -77,8 +84,10 @@ async fn accept(listener: TcpListener, router: Router, response_time_max: Durati
 
 /// Errors are not logged, because everybody can cause them.
 async fn serve(socket: TcpStream, router: Router, response_time_max: Duration, has_request: Arc<Notify>) {
+    let (Ok(client), Ok(server)) = (socket.peer_addr(), socket.local_addr()) else { return };
     let router = TowerToHyperService::new(router);
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<_>| {
+        request.extensions_mut().insert(ConnectionEnds { client, server });
         has_request.notify_one();
         let response = timeout(response_time_max, router.call(request));
         async { response.await.map(|Ok(response)| response) }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The page can change the cluster. It is therefore served to this machine only, and requests that come from other web
-//! sites are refused. Each server has the same page without its buttons (`web/read_only.rs`).
+//! sites or other users are refused. Each server has the same page without its buttons (`web/read_only.rs`).
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
@@ -15,22 +15,25 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::rejection::JsonRejection;
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::NodeId;
 use raft_kv::literal::Literal;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
+use raft_net_tcp::internals::is_socket_of_other_user;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
+use crate::common::http_server::ConnectionEnds;
 use crate::common::options::{CLIENT_MAX, SharedArgs};
 use crate::demo::processes::{NOT_RUNNING, PAUSED, ServerProcesses};
 use crate::server::DELAY_MS_MAX;
@@ -114,7 +117,15 @@ pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Res
 
 fn router(page: WebPage) -> Router {
     let actions = post(act).layer(DefaultBodyLimit::max(ACTION_BYTES_MAX));
-    files().route("/state", get(state)).route("/actions", actions).with_state(page)
+    files().route("/state", get(state)).route("/actions", actions).layer(from_fn(refuse_other_users)).with_state(page)
+}
+
+/// The page's own client passes the servers' check of its user, so the page has to make that check too.
+async fn refuse_other_users(Extension(ends): Extension<ConnectionEnds>, request: Request, next: Next) -> Response {
+    if is_socket_of_other_user(ends.client, ends.server).unwrap_or(true) {
+        return (StatusCode::FORBIDDEN, "only the user who runs the demo can open its page\n").into_response();
+    }
+    next.run(request).await
 }
 
 /// The routes of the static files.

@@ -270,3 +270,22 @@ fn a_browser_shows_the_page_of_a_server() {
     let (_cluster, port) = cluster_with_page();
     in_browser("readOnly", &url(port));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn n11_another_user_cannot_use_the_page_of_the_demo() {
+    // Only root can give a socket away.
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let demo = Demo::start(1);
+    let put = json!({"do": "put", "key": "1", "value": "2"}).to_string();
+    for (request, body) in [("GET /state", ""), ("POST /actions", put.as_str())] {
+        let mut stream = std::net::TcpStream::connect(("127.0.0.1", demo.port)).unwrap();
+        std::os::unix::fs::fchown(&stream, Some(65534), None).unwrap();
+        let text = crate::support::http_request(demo.port, request, &url(demo.port), body);
+        std::io::Write::write_all(&mut stream, text.as_bytes()).unwrap();
+        let response = read_to_string(stream).unwrap();
+        assert!(response.starts_with("HTTP/1.1 403") && response.contains("only the user who runs"), "{response}");
+    }
+}

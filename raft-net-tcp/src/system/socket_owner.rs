@@ -14,7 +14,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 ///
 /// # Errors
 /// The socket has been closed, or this process has no file descriptor left for the request.
-pub(crate) fn is_socket_of_other_user(address: SocketAddr, connected_to: SocketAddr) -> io::Result<bool> {
+pub fn is_socket_of_other_user(address: SocketAddr, connected_to: SocketAddr) -> io::Result<bool> {
     match look_up(address, connected_to) {
         // A socket outlives its file, but Linux may then report root as its owner.
         Ok(Some(socket)) if socket.inode == 0 => Err(io::ErrorKind::NotConnected.into()),
