@@ -68,6 +68,8 @@ pub struct Node<S> {
     settings: OwnSettings,
     /// The peers that this server waits for, or refuses (`greeting.rs`).
     peers: KnownPeers,
+    /// The voters that have reported what they know, while the storage is a copy (`copied_storage.rs`).
+    copy_witnesses: Vec<NodeId>,
     /// This server's promise and proposal while it is empty (`founding.rs`). The promise is persistent.
     founding: Founding,
     /// The sender of the message that the current step handles, so that a response goes to the same disk. `None` for
@@ -182,6 +184,7 @@ impl<S: Storage> Node<S> {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
             settings: OwnSettings::new(shared_settings(&config, &storage)),
             peers: KnownPeers::new(start_wait_ticks, config.discovery_ticks),
+            copy_witnesses: Vec::new(),
             founding: Founding { promise: stored.promise(), ..Founding::default() },
             config,
             storage,

@@ -96,6 +96,8 @@ pub fn force_new_cluster(
         id = id.next();
         storage.write(Write { id, op })?;
     }
+    // The operator has given up whatever a copy may lack.
+    storage.accept_copy();
     Ok(if changes_members { Some(last) } else { None })
 }
 

@@ -191,7 +191,7 @@ impl Body {
     pub fn asks_for_greeting(&self) -> bool {
         match self {
             Self::Greeting(greeting) => !greeting.is_response,
-            Self::OpeningGreeting(greeting) => !greeting.is_response,
+            Self::OpeningGreeting(_) => true,
             _ => false,
         }
     }

@@ -121,7 +121,10 @@ impl<S: Storage> Node<S> {
 
     /// Whether this server may be greeting peers that are in no configuration: founders, or listed servers.
     pub(crate) fn may_greet_non_members(&self) -> bool {
-        self.is_empty() || self.founding.lists().next().is_some() || self.now < self.peers.start_wait_end()
+        self.is_empty()
+            || self.storage.is_copy()
+            || self.founding.lists().next().is_some()
+            || self.now < self.peers.start_wait_end()
     }
 
     /// Returns the peers whose greetings this server lacks: founders without a recent report, and members or listed
@@ -159,6 +162,7 @@ impl<S: Storage> Node<S> {
         if has_data && lineage == self.lineage {
             self.on_committed_elsewhere(from, greeting.committed);
         }
+        self.on_greeting_for_copy(message, has_data && lineage == self.lineage);
 
         // A second process uses the id of a member that may be running. Its greeting must not count for that member.
         let is_other_disk = !self.incarnation_of(from).matches(message.from_incarnation);

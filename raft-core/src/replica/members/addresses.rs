@@ -156,6 +156,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         ids.extend(self.node.leader());
         ids.extend(self.node.other_founders());
         ids.extend(self.node.ungreeted_in_list());
+        ids.extend(self.node.voters_awaited_by_copy());
         ids.extend(self.members.addresses.contacts.known.keys());
         if self.is_rejoining() {
             // An empty log names no members.

@@ -1,6 +1,7 @@
 //! A server whose storage knows that it is a copy (fault D10).
 
 use raft_core::message::Body;
+use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::{MemStorage, NodeId};
 
@@ -108,4 +109,43 @@ fn a_cluster_starts_after_all_of_its_servers_have_moved_to_other_disks() {
     }
     servers.run(4 * ELECTION_TIMEOUT);
     assert_eq!((servers.increment(1, 1), [1, 2, 3].map(|id| is_copy(&servers, id))), (2, [false; 3]));
+}
+
+#[test]
+fn d10_an_empty_disk_does_not_stand_for_the_voter_that_a_copy_awaits() {
+    let (mut servers, first) = restored(&[]);
+    servers.start(1, None, |_| ());
+    servers.run(LONG_WAIT);
+    assert_eq!([2, 3].map(|id| servers[id].status().leader), [None; 2]);
+
+    servers.start(1, Some(first), |_| ());
+    servers.run(LONG_WAIT);
+    assert_eq!(servers.increment(2, 1), 3);
+}
+
+#[test]
+fn d10_a_copy_of_the_only_voter_waits_for_the_servers_on_its_list() {
+    let mut servers = Servers::new();
+    for id in [2, 3] {
+        assert_eq!(servers.call(1, ClusterRequest::Remove { id: NodeId(id) }), Outcome::Done);
+        servers.stop(id);
+    }
+    servers.increment(1, 1);
+    let copy = servers.stop(1);
+    servers.start(1, Some(copy.clone()), |_| ());
+    for id in [2, 3] {
+        servers.join(id);
+        assert_eq!(servers.call(1, add(id)), Outcome::Done);
+    }
+    servers.increment(1, 1);
+    servers.run(ELECTION_TIMEOUT);
+    let others = [2, 3].map(|id| (id, servers.stop(id)));
+
+    start_copy(&mut servers, 1, copy, &[]);
+    servers.run(LONG_WAIT);
+    assert_eq!(servers.count(1, &Notice::CopyAwaitsVoters { voters: vec![NodeId(2), NodeId(3)] }), 1);
+    assert_eq!(servers[1].status().leader, None);
+    others.into_iter().for_each(|(id, storage)| servers.start(id, Some(storage), |_| ()));
+    servers.run(LONG_WAIT);
+    assert_eq!(servers.increment(1, 1), 3);
 }

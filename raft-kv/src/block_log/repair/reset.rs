@@ -15,6 +15,7 @@ use raft_core::storage::{FormerMembership, Incarnation, LineageId};
 
 use super::super::address_book::ADDRESSES;
 use super::super::restore::{RESTORING, is_part_of_log};
+use super::super::seal_time::SEAL_TIME;
 use super::super::segments::{ARCHIVE, PARTIAL};
 use super::super::{BlockLog, LogOptions, OpenError};
 use super::{DAMAGED, REPAIRING};
@@ -160,6 +161,8 @@ pub(crate) fn belongs_to_log(name: &str) -> bool {
 
 /// Whether the files with these names show that a log was created. An interrupted creation or restore can be repeated.
 pub(crate) fn has_log(names: &[String]) -> bool {
-    let is_proof = |name: &String| belongs_to_log(name) && !name.starts_with(PARTIAL) && name != TYPE;
+    let is_proof = |name: &String| {
+        belongs_to_log(name) && ![PARTIAL, SEAL_TIME].iter().any(|it| name.starts_with(it)) && name != TYPE
+    };
     names.iter().any(is_proof) && !names.iter().any(|name| name == RESTORING)
 }
