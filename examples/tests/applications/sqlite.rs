@@ -409,7 +409,7 @@ const IMPORTED_TABLES: &str = r#"
     INSERT INTO hidden VALUES ('text', NULL), (900, 1);
     INSERT INTO counted VALUES (NULL);"#;
 
-/// The checksum that release 0.4.0 computes for these tables. The servers of a cluster must agree on it.
+/// The checksum that earlier releases have stored for these tables. The servers of a cluster must agree on it.
 const IMPORTED_CHECKSUM: u64 = 0xcccc_c521_1dc0_f432;
 
 const CHANGES: &str = r#"INSERT INTO t VALUES (1, 'between', 0), (-9223372036854775808, 'first', 0), (9000, 'last', 0)

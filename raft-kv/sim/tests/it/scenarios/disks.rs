@@ -50,7 +50,10 @@ fn d1_only_a_torn_tail_is_removed() {
 #[test]
 fn d2_damage_is_not_mistaken_for_the_end_of_the_log() {
     let rot = InjectedFault::BitRot { target: server(3), down: Time::millis(100) };
-    let observed = run(world(3).with(Time::secs(4), rot));
+    let mut plan = world(3).with(Time::secs(4), rot);
+    // The seed may leave the rejoin to the operator, who takes a few seconds for each step.
+    plan.shape.duration = Time::secs(20);
+    let observed = run(plan);
     let refusals = observed.when(halted(NodeId(3)));
     assert!(!refusals.is_empty(), "the server started with a damaged file");
     let comes_back = observed.when(started(NodeId(3))).into_iter().find(|at| *at > Time::secs(4));
