@@ -229,8 +229,8 @@ pub trait Storage {
         false
     }
 
-    /// Begins to record that this storage is up to date, after which [`is_copy`](Self::is_copy) returns `false`. The node
-    /// calls this itself. The storage may skip it, for example while its disk is full, and a crash may undo it.
+    /// Begins to record that this storage is up to date, after which [`is_copy`](Self::is_copy) returns `false`. The
+    /// node calls this itself. The storage may skip it, for example while its disk is full, and a crash may undo it.
     fn accept_copy(&mut self) {}
 
     /// Begins a write. It may become durable before this method returns or later.

@@ -24,8 +24,8 @@
 //! crash tears both copies. An older seal is never wrong: it only protects fewer frames. For the same reason, a missing
 //! seal is no damage, and opening the log replaces it.
 //!
-//! A file from release 0.4.0 has only the first two slots, one of which always has the newest seal. It gets the third slot
-//! when it is opened, unless the disk is full. With two slots, a write stores only one copy.
+//! A file from release 0.4.0 has only the first two slots, one of which always has the newest seal. It gets the third
+//! slot when it is opened, unless the disk is full. With two slots, a write stores only one copy.
 //!
 //! When the seal no longer changes, a further write adds a missing copy, or replaces a slot that is damaged.
 

@@ -29,8 +29,8 @@ impl<S: Storage> Node<S> {
         let current = self.configurations.current();
         let mut voters = current.members();
         voters.retain(|id| *id != self.config.id && current.is_voter(*id));
-        // The copy may lack a membership change. Another voter would have had to store it, but if the copy is from before
-        // this server joined or its cluster grew, only its list names the others.
+        // The copy may lack a membership change. Another voter would have had to store it, but if the copy is from
+        // before this server joined or its cluster grew, only its list names the others.
         if voters.is_empty() {
             voters.extend(self.config.addresses.keys().filter(|id| **id != self.config.id));
         }

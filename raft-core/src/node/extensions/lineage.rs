@@ -72,8 +72,11 @@ impl<S: Storage> Node<S> {
             // The leader that this server may have belongs to another log.
             self.become_follower(self.current_term, None);
             self.enter_lineage(message.lineage);
-            // This may be an old copy from before the first term, which has forgotten a promise to the leader.
-            self.renew_lease_promise();
+            // Unless the cluster is just being founded, this may be an old copy from before the first term, which has
+            // forgotten a promise to the leader.
+            if self.founding.proposal.is_none() {
+                self.renew_lease_promise();
+            }
             // An old copy of a server that was waiting to join only finds out now that it has a cluster to ask.
             if self.has_joined {
                 self.peers.renew_start_wait(self.now);

@@ -47,7 +47,7 @@ fn a_file_with_two_slots_gets_the_third_when_it_is_opened() {
     assert_eq!(slots(log.disk()), [Some(0); 3]);
 }
 
-/// Release 0.4.0 leaves the third slot as it was before a rollback.
+/// A directory has such a slot if release 0.4.0 has written to it after a rollback.
 #[test]
 fn an_outdated_third_slot_is_ignored_and_replaced() {
     let mut log = create(LONG);
