@@ -1,4 +1,4 @@
-//! What a cluster needs while some of its servers run release 0.5.0. The release after 0.6.0 can delete this file.
+//! Supports a cluster in which some servers still run release 0.5.0. The release after 0.6.0 can delete this file.
 //!
 //! # Openings
 //!
