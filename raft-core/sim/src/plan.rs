@@ -14,6 +14,7 @@ mod fault;
 mod first_start;
 pub(crate) mod hosting;
 mod incidents;
+mod old_copies;
 mod scenarios;
 pub(crate) mod shape;
 mod steady;

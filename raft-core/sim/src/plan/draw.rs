@@ -51,6 +51,7 @@ impl RunPlan {
         plan.pause_lease_holders(&mut stream("paused leases"));
         plan.add_rare_scenarios(&mut stream("rare scenarios"));
         plan.keep_only_requests(&mut stream("only requests"));
+        plan.repeat_old_copies(&mut stream("series of old copies"));
         plan.isolate_incidents(&mut stream("incidents"));
         plan.enlarge_ids(&mut stream("large ids"));
         plan.faults.sort_by_key(|timed| timed.at);

@@ -1,4 +1,4 @@
-//! Draws how a cluster begins, the faults during its first start, and the old copies of disks.
+//! Draws how a cluster begins, and the faults during its first start.
 //!
 //! A first start is over within a few round trips, so the ordinary faults of a plan would hardly ever hit it.
 
@@ -65,41 +65,8 @@ impl RunPlan {
         }
     }
 
-    /// In some plans a server restarts from an old copy of its disk, or meets a leader with another history.
-    pub(super) fn add_old_copies(&mut self, rng: &mut Rng) {
-        if !self.allows_further_faults() || chance(rng, 700) {
-            return;
-        }
-        let voters = self.shape.voters;
-        for _ in 0..rng.random_range(1..=6) {
-            let at = between(rng, Time::ZERO, self.shape.duration);
-            let copied = rng.random_range(1..=voters);
-            let target = FaultTarget::Server(copied);
-            if voters < 3 || chance(rng, 200) {
-                self.add(at, InjectedFault::ForeignLeader { target, down: down(rng) });
-                continue;
-            }
-            let age = between(rng, Time::millis(500), Time::secs(4));
-            self.add(at, InjectedFault::OldCopy { target, age });
-
-            // A minority misses the writes that the copy lacks. Afterwards it may only reach the restored server, with
-            // which it is a quorum.
-            let others = (1..=voters).filter(|id| *id != copied);
-            let stale: Vec<u32> = others.clone().take((voters / 2) as usize).collect();
-            let current: Vec<u32> = others.filter(|id| !stale.contains(id)).chain([copied]).collect();
-            // The restored server may get a message from a leader before it loses contact.
-            let lasts =
-                age + between(rng, Time::ZERO, self.shape.tick.times(self.shape.heartbeat_ticks.into()).times(2));
-            self.add(at, InjectedFault::Partition { sides: vec![stale.clone(), current.clone()], lasts });
-            if chance(rng, 700) {
-                let sides = vec![stale.into_iter().chain([copied]).collect(), current];
-                self.add(at + lasts, InjectedFault::Partition { sides, lasts: Time::secs(3) });
-            }
-        }
-    }
-
     /// Whether this is neither a plan without faults, nor one that checks deadlines which allow no further fault.
-    fn allows_further_faults(&self) -> bool {
+    pub(super) fn allows_further_faults(&self) -> bool {
         !self.faults.is_empty() && !self.has_strict_deadlines()
     }
 }

@@ -165,11 +165,13 @@ impl<S: Storage> World<'_, S> {
         Some(RestoredServer { id, committed: (term, index), voters, is_recognizable: false, process })
     }
 
-    /// Records the voters that the restored server has greeted.
+    /// Records the voters that the restored server has greeted during the wait after its start. A later question may
+    /// follow its vote.
     pub(super) fn watch_restored_output(&mut self, message: &Message) {
         if let Some(restored) = &mut self.restored
             && restored.id == message.from
             && message.body.asks_for_greeting()
+            && restored.process.ticks < self.plan.shape.election_ticks
         {
             restored.process.asked.insert(message.to);
         }
