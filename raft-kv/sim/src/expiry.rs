@@ -71,10 +71,12 @@ pub(crate) fn plan(seed: u64) -> RunPlan {
     }
 
     for second in (5..40).step_by(7) {
-        if chance(rng, 300) {
-            // After a power cut, the machines boot one after the other, so a leader may have only two readings.
+        if chance(rng, 500) {
+            // After a power cut, one machine boots late, so the first leader may have only two readings.
+            let late = rng.random_range(1..=voters);
             for server in 1..=voters {
-                let down = between(rng, Time::ZERO, Time::secs(4));
+                let delay = if server == late { Time::secs(4) } else { Time::ZERO };
+                let down = delay + between(rng, Time::ZERO, Time::secs(1));
                 plan =
                     plan.with(Time::secs(second), InjectedFault::Crash { target: FaultTarget::Server(server), down });
             }

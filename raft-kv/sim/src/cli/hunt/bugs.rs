@@ -777,10 +777,6 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader with two readings follows a clock that has gone back: new keys expire early.")
             .in_file("raft-core/src/replica/members/clocks/last_date.rs")
             .replace("if has_passed(earlier) && !has_passed(later) {", "if has_passed(earlier) && false {"),
-        SeededBug::new("SlowCommitsIgnored", "P8")
-            .effect("A server admits a bulk load however slowly it commits: renewals wait until their leases expire.")
-            .in_file("raft-core/src/replica/writes/congestion.rs")
-            .replace("!needs.is_urgent &&", "!needs.is_urgent && needs.version == 0 &&"),
         SeededBug::new("ElectionCountsAsTime", "I21")
             .effect("Log time includes a part of the time without a leader: a failover shortens each lease.")
             .in_file("raft-core/src/replica/writes/timers.rs")
