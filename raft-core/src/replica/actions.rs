@@ -165,7 +165,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ => {}
         }
 
-        self.activity.record();
         if self.notices.len() >= NOTICES_MAX {
             self.notices.pop_front();
         }

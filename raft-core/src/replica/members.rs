@@ -168,20 +168,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Advances the timers of all submodules, and repeats the attempts of the open requests.
     pub(super) fn tick_members(&mut self) {
-        if self.is_halted() {
-            return;
-        }
-
         self.resume_deferred_change();
         self.tick_addresses();
-        self.tick_versions();
-        self.tick_clocks();
         self.tick_removal();
         self.tick_rejoin();
         self.tick_preference();
         self.tick_stop_checks();
-        self.tick_stall();
-        self.tick_panic_reports();
 
         if self.members.requests.is_empty() {
             return;

@@ -42,6 +42,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The next output. Take all of them after each [`poll`](Self::poll).
     pub fn next_output(&mut self) -> Option<Output> {
         if let Some(notice) = self.notices.pop_front() {
+            // It may report a change that no message shows.
+            self.activity.record();
             return Some(Output::Notice(notice));
         }
         let access = self.access();

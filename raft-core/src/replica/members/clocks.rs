@@ -162,7 +162,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Once per election timeout, makes the next poll check which voters are due.
-    pub(super) fn tick_clocks(&mut self) {
+    pub(in crate::replica) fn tick_clocks(&mut self) {
         self.members.clocks.is_check_due |= self.node.now().is_multiple_of(self.election_timeouts(1));
         // Writes are waiting, so a lost message is repeated without backoff.
         if self.node.role() == RoleName::Leader && self.awaits_second_clock() && self.is_heartbeat_due() {
