@@ -69,7 +69,7 @@ impl Scheduler {
             self.this_tick.writing = self.this_tick.writing.saturating_add(1);
         }
 
-        let stall_ticks = replica.election_timeouts(STALL_TIMEOUTS);
+        let stall_ticks = replica.node().election_timeouts(STALL_TIMEOUTS);
         let snapshot = replica.snapshot_progress();
         self.snapshots.poll(group, &mut replica.shares.snapshot_permit, snapshot, stall_ticks);
         let transfer = if replica.is_seeking_leadership() { Some(()) } else { None };

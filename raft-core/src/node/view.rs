@@ -10,9 +10,10 @@ use super::state::known_peers::RefusedPeer;
 use super::state::log::Log;
 use super::state::role::{Leader, Role};
 use super::state::snapshot_transfer::IncomingSnapshot;
+use crate::traits::storage::Storage;
 use crate::types::config::Config;
 use crate::types::quorum::Configuration;
-use crate::types::{Incarnation, NodeId, WriteId};
+use crate::types::{Incarnation, LogIndex, NodeId, WriteId};
 
 impl<S> Node<S> {
     pub(crate) const fn id(&self) -> NodeId {
@@ -32,6 +33,21 @@ impl<S> Node<S> {
         self.now
     }
 
+    /// Converts a number of election timeouts to ticks.
+    pub(crate) fn election_timeouts(&self, count: u64) -> u64 {
+        count.saturating_mul(self.config.election_timeout_ticks.into())
+    }
+
+    /// Whether at least this number of election timeouts has passed since `tick`.
+    pub(crate) fn is_older(&self, tick: u64, election_timeouts: u64) -> bool {
+        self.now.saturating_sub(tick) >= self.election_timeouts(election_timeouts)
+    }
+
+    /// Returns `true` in one tick per heartbeat interval, in any role.
+    pub(crate) fn is_heartbeat_due(&self) -> bool {
+        self.now.is_multiple_of(self.config.heartbeat_ticks.into())
+    }
+
     pub(crate) const fn log(&self) -> &Log {
         &self.log
     }
@@ -43,6 +59,16 @@ impl<S> Node<S> {
     /// Returns the state of the leadership, or `None` unless this server leads.
     pub(crate) fn as_leader(&self) -> Option<&Leader> {
         if let Role::Leader(leader) = &self.role { Some(leader) } else { None }
+    }
+
+    /// The servers to which this one replicates. There are none unless it leads.
+    pub(crate) fn follower_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.as_leader().into_iter().flat_map(|leader| leader.followers()).map(|(id, _)| *id)
+    }
+
+    /// Whether this server leads, and has applied the entry at `index` and all entries of earlier terms.
+    pub(crate) fn has_applied_as_leader(&self, index: LogIndex) -> bool {
+        self.as_leader().is_some_and(|leader| self.log.last_applied() >= index.max(leader.first_index))
     }
 
     pub(crate) const fn forwarded_reads(&self) -> &ForwardedReads {
@@ -90,5 +116,17 @@ impl<S> Node<S> {
     /// Whether this peer has sent a greeting since this server's start.
     pub(crate) fn has_greeted(&self, peer: NodeId) -> bool {
         self.peers.has_greeted(peer)
+    }
+}
+
+impl<S: Storage> Node<S> {
+    /// Whether the disk has free space. A replica refuses commands while it has none.
+    pub(crate) fn has_free_space(&self) -> bool {
+        self.storage.has_free_space()
+    }
+
+    /// Whether the configuration is committed and no second step of a joint change follows.
+    pub(crate) fn is_settled(&self) -> bool {
+        !self.configuration().is_joint() && self.configuration_index() <= self.commit_index()
     }
 }

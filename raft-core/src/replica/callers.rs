@@ -167,7 +167,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let is_selected = |slot: RequestId| over.binary_search(&slot).is_ok();
             self.cancel_cluster_requests(is_selected);
             self.end_dry_runs(is_selected);
-            self.own_writes.cancel(is_selected, &mut self.replies);
+            self.own_writes.cancel(is_selected, &mut self.effects.replies);
         }
         self.answer_all();
 
@@ -222,7 +222,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the next reply for a caller.
     pub(super) fn next_answer(&mut self) -> Option<Reply> {
         while self.callers.answers.is_empty() {
-            let reply = self.replies.pop_front()?;
+            let reply = self.effects.replies.pop_front()?;
             self.answer(reply);
         }
         self.callers.answers.pop_front()
@@ -237,7 +237,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn answer_all(&mut self) {
-        while let Some(reply) = self.replies.pop_front() {
+        while let Some(reply) = self.effects.replies.pop_front() {
             self.answer(reply);
         }
     }
@@ -282,7 +282,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Condition::Snapshot(index) if *index <= self.node.log().snapshot_index() && self.is_snapshot_durable() => {
                 Some(Outcome::Done)
             }
-            Condition::Snapshot(_) if self.is_halted() => Some(Outcome::Refused(Refusal::Halted)),
+            Condition::Snapshot(_) if self.node.is_halted() => Some(Outcome::Refused(Refusal::Halted)),
             Condition::Snapshot(index) => {
                 // A snapshot that was already in progress may lack the entry, so another one follows it.
                 let needs_snapshot = *index > self.node.log().snapshot_index() && self.snapshot.is_none();

@@ -7,4 +7,3 @@
 
 pub(crate) mod free_space;
 pub(crate) mod growth;
-pub(crate) mod seal_timer;

@@ -47,7 +47,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let running: Vec<NodeId> = voters.filter(|voter| *voter == id || self.node.has_greeted(*voter)).collect();
         let position = self.node.lineage().0.checked_rem(running.len() as u64).unwrap_or_default();
         if running.get(position as usize) == Some(&id) && self.node.leader().is_none() {
-            self.events.push_back(Event::Campaign);
+            self.effects.tell_node(Event::Campaign);
         }
     }
 }

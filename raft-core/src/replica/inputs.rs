@@ -104,6 +104,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::Campaign => self.handle(Event::Campaign),
             Input::Stop(kind) => self.begin_stop(kind),
         }
+        self.settle();
     }
 
     /// Records the uptime. With leader leases, it also runs the ticks that are due.
@@ -118,7 +119,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let due = u32::try_from(due).unwrap_or(u32::MAX);
         *last = last.saturating_add(tick.saturating_mul(due));
         // Every lease has expired after two election timeouts, so a longer pause needs no further work.
-        for _ in 0..self.election_timeouts(2).min(due.into()) {
+        for _ in 0..self.node.election_timeouts(2).min(due.into()) {
             self.tick();
         }
     }

@@ -40,15 +40,15 @@ use crate::replica::request::{Outcome, RequestId};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
+use crate::types::Incarnation;
 use crate::types::action::RoleName;
 use crate::types::config::Config;
 use crate::types::error::{PeerFault, Refusal, StartError};
 use crate::types::event::{Event, MembershipChange};
-use crate::types::message::cluster_request::{
-    Attempt, ClusterMessage, ClusterRequest, Contact, Content, Response, Token,
-};
+use crate::types::message::cluster_request::{Attempt, ClusterMessage, ClusterRequest, Contact, Content, Response};
 use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
+use crate::types::version::Versions;
 use crate::types::{LineageId, NodeId, Term};
 
 mod addresses;
@@ -80,8 +80,6 @@ pub(super) struct Members {
     stop_checks: Vec<StopCheck>,
     /// The tick at which each member has last reported its health. A report shows a link that works both ways.
     reached_at: BTreeMap<NodeId, u64>,
-    /// The last token that this server has issued. A response repeats the token of its question.
-    last_token: Token,
     addresses: Addresses,
     clocks: VoterClocks,
     /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
@@ -99,13 +97,12 @@ pub(super) struct Members {
 
 impl Members {
     pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
-        let Config { boot_id, election_timeout_ticks, rejoin, .. } = *node.config();
+        let Config { election_timeout_ticks, rejoin, .. } = *node.config();
         let was_member = records_own_disk(node.configuration(), node);
         Self {
             requests: Vec::new(),
             stop_checks: Vec::new(),
             reached_at: BTreeMap::new(),
-            last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             addresses: Addresses::new(node),
             clocks: VoterClocks::new(node),
             deferred: None,
@@ -117,12 +114,6 @@ impl Members {
             was_member,
         }
     }
-
-    /// Returns a token that this server has never used, also not before a restart.
-    pub(super) const fn next_token(&mut self) -> Token {
-        self.last_token.sequence = self.last_token.sequence.saturating_add(1);
-        self.last_token
-    }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -132,14 +123,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && self.has_failed_to_migrate()
             && let Some(outcome) = self.outcome_of_activation(version, false)
         {
-            self.reply(request, outcome);
-        } else if self.is_halted() {
-            self.reply(request, Outcome::Refused(Refusal::Halted));
+            self.effects.reply(request, outcome);
+        } else if self.node.is_halted() {
+            self.effects.reply(request, Outcome::Refused(Refusal::Halted));
         } else if change.ids().contains(&NodeId(0)) && !self.node.configuration().is_member(NodeId(0)) {
             // An old log may have such a member, and it must be possible to remove it.
-            self.reply(request, Outcome::Refused(Refusal::ZeroId));
+            self.effects.reply(request, Outcome::Refused(Refusal::ZeroId));
         } else if self.members.requests.len() >= REQUESTS_MAX {
-            self.reply(request, Outcome::Refused(Refusal::Overloaded));
+            self.effects.reply(request, Outcome::Refused(Refusal::Overloaded));
         } else {
             self.open_request(Owner::Caller(request), change);
         }
@@ -180,9 +171,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         // An origin only learns of progress by asking again. A leader needs no message for that, so it asks at each
         // tick.
-        if self.is_heartbeat_due() || self.node.role() == RoleName::Leader {
+        if self.node.is_heartbeat_due() || self.node.role() == RoleName::Leader {
             let attempts: Vec<Attempt> = self.members.requests.iter().filter_map(OpenRequest::attempt).collect();
-            attempts.into_iter().for_each(|attempt| self.send_attempt(attempt));
+            attempts.into_iter().for_each(|attempt| self.send_to_leader(&Content::Request(attempt)));
         }
         self.end_confirmed_requests();
     }
@@ -194,7 +185,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let node = &self.node;
         // The node would adopt this term, and a term never decreases.
         if message.term.0.saturating_sub(node.current_term().0) > TERM_JUMP_MAX {
-            self.notice(Notice::MessageDropped { from, reason: PeerFault::TermTooHigh });
+            self.effects.notice(Notice::MessageDropped { from, reason: PeerFault::TermTooHigh });
             return None;
         }
         if message.compares_clocks() {
@@ -265,31 +256,45 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The order of the arms matters: each guard protects all arms below it.
         match &body.content {
             // The address is recorded above, `finish_receive` responds to a trial, and `admit` takes out the clocks.
-            Content::Address | Content::Trial(..) | Content::AskClock(_) | Content::Clock(..) => {}
-            // Every cluster message carries the sender's versions, so one without further content is the response.
-            Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
+            Content::Address | Content::Trial(..) | Content::AskClock(_) | Content::Clock(..) => return,
+            Content::AskVersions => {}
             Content::Tried(..)
             | Content::Blocked(_)
             | Content::Shortage(_)
             | Content::Health(_)
             | Content::Links(..)
             | Content::WholeDigest(..)
-                if is_other_disk => {}
-            Content::Tried(token, failed) => self.on_tried(from, *token, failed),
+                if is_other_disk =>
+            {
+                return;
+            }
+            Content::Tried(..) => {}
             // The settings or the lineages differ. The node responds with a greeting.
-            _ if !agrees => self.handle(Event::Message(message)),
-            _ if self.is_halted() => {}
+            _ if !agrees => return self.handle(Event::Message(message)),
+            _ if self.node.is_halted() => return,
+            _ => {}
+        }
+        self.dispatch(from, message.from_incarnation, body.versions, &body.content);
+    }
+
+    /// Passes the content of a cluster message to the part that it's for. The sender has this `disk` and these `versions`.
+    pub(super) fn dispatch(&mut self, from: NodeId, disk: Incarnation, versions: Versions, content: &Content) {
+        match content {
+            Content::Address | Content::Trial(..) | Content::AskClock(_) | Content::Clock(..) => {}
+            // Every cluster message carries the sender's versions, so one without further content is the response.
+            Content::AskVersions => self.effects.send(from, Content::Address),
+            Content::Tried(token, failed) => self.on_tried(from, *token, failed),
             Content::Request(_) | Content::ReplaceDisk(_) if self.node.as_leader().is_none() => {
                 self.refer_to_leader(from);
             }
             Content::Request(attempt) => {
+                let is_other_disk = from != self.node.id() && !self.node.incarnation_of(from).matches(disk);
                 let response = Content::Response(self.respond(from, is_other_disk, attempt));
-                self.send_cluster_message(from, self.contact(self.node.id()), response);
+                self.effects.send_with_address(from, self.node.id(), response);
             }
             Content::ReplaceDisk(old) => {
-                let new = message.from_incarnation;
-                let response = Content::ReplaceDiskResponse(new, self.replace_disk(from, *old, new, body.versions));
-                self.send_cluster_message(from, self.contact(self.node.id()), response);
+                let response = Content::ReplaceDiskResponse(disk, self.replace_disk(from, *old, disk, versions));
+                self.effects.send_with_address(from, self.node.id(), response);
             }
             Content::ReplaceDiskResponse(new, result) => self.on_replace_disk_response(*new, *result),
             Content::Blocked(step) => self.on_panic_report(from, *step),
@@ -298,7 +303,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::AskDigest(index) => self.on_ask_digest(from, *index),
             Content::AskDigestEntry(index) => self.on_ask_digest_entry(*index),
             Content::AskWholeDigest(index) => self.on_ask_whole_digest(from, *index),
-            Content::WholeDigest(index, digest) => self.on_whole_digest(from, body.versions, *index, *digest),
+            Content::WholeDigest(index, digest) => self.on_whole_digest(from, versions, *index, *digest),
             Content::AskLinks(token) => self.on_ask_links(from, *token),
             Content::Links(token, reached) => self.on_links(from, *token, reached),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
@@ -312,8 +317,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Responds to a request for the leader with the leader's address, which a non-member may lack. The sender repeats
     /// its request, so that need not be kept until there is a leader.
     fn refer_to_leader(&mut self, from: NodeId) {
-        if let Some(contact) = self.node.leader().and_then(|leader| self.contact(leader)) {
-            self.send_cluster_message(from, Some(contact), Content::Address);
+        if let Some(leader) = self.node.leader().filter(|leader| self.contact(*leader).is_some()) {
+            self.effects.send_with_address(from, leader, Content::Address);
         }
     }
 
@@ -322,13 +327,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The check whether this server was removed uses attempts too, but is no open request.
         self.on_removal_response(response);
 
-        let deadline = self.node.now().saturating_add(self.election_timeouts(OWN_STATUS_TIMEOUTS));
-        let token = self.members.next_token();
+        let deadline = self.node.now().saturating_add(self.node.election_timeouts(OWN_STATUS_TIMEOUTS));
+        let token = self.effects.next_token();
         let Some(open) = self.members.requests.iter_mut().find(|open| open.awaits(response)) else { return };
         match open.on_response(from, response, token, deadline) {
             // The response may have confirmed the change.
             Next::Wait => self.end_confirmed_requests(),
-            Next::Send(attempt) => self.send_attempt(attempt),
+            Next::Send(attempt) => self.send_to_leader(&Content::Request(attempt)),
             Next::End(outcome) => {
                 self.end_requests(|_, open| if open.awaits(response) { Some(outcome.clone()) } else { None });
             }
@@ -337,9 +342,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Begins a request with this server as its origin. The first attempt has no version, so it only checks the change.
     fn open_request(&mut self, owner: Owner, change: ClusterRequest) {
-        let attempt = Attempt { token: self.members.next_token(), change, version: None };
+        let attempt = Attempt { token: self.effects.next_token(), change, version: None };
         self.members.requests.push(OpenRequest::new(owner, attempt.clone()));
-        self.send_attempt(attempt);
+        self.send_to_leader(&Content::Request(attempt));
     }
 
     /// Ends the requests that the leader has confirmed, once this server's own status shows their change or they have
@@ -368,30 +373,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         for (owner, outcome) in ended {
             match owner {
-                Owner::Caller(request) => self.reply(request, outcome),
+                Owner::Caller(request) => self.effects.reply(request, outcome),
                 // These ask again, unless they have their role by then.
                 Owner::Rejoin | Owner::PreferredLeader => {}
             }
         }
     }
 
-    /// Sends an attempt to the leader.
-    fn send_attempt(&mut self, attempt: Attempt) {
-        let id = self.node.id();
-        // The leader is the origin itself, so the exchange needs no messages, and the sender cannot have another disk.
-        if self.node.leader() == Some(id) {
-            let response = self.respond(id, false, &attempt);
-            return self.on_response(id, &response);
-        }
-        self.send_to_leader(&Content::Request(attempt));
-    }
-
-    /// Sends a request to the leader. A server without one asks all peers.
+    /// Sends a request to the leader, which may be this server. A server without one asks all peers.
     fn send_to_leader(&mut self, request: &Content) {
         let id = self.node.id();
         let receivers = self.node.leader().map_or_else(|| self.peer_ids(), |leader| Vec::from([leader]));
-        for to in receivers.into_iter().filter(|to| *to != id) {
-            self.send_cluster_message(to, self.contact(id), request.clone());
+        for to in receivers {
+            self.effects.send_with_address(to, id, request.clone());
         }
     }
 
@@ -403,21 +397,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let lineage = if is_open { LineageId::UNKNOWN } else { self.node.lineage() };
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
         self.send(Message { lineage, ..self.node.message(to, Term(0), body) });
-    }
-
-    /// Returns `true` in one tick per heartbeat interval, in any role.
-    pub(super) fn is_heartbeat_due(&self) -> bool {
-        self.node.now().is_multiple_of(self.node.config().heartbeat_ticks.into())
-    }
-
-    /// Converts a number of election timeouts to ticks.
-    pub(crate) fn election_timeouts(&self, count: u64) -> u64 {
-        count.saturating_mul(self.node.config().election_timeout_ticks.into())
-    }
-
-    /// Whether at least this number of election timeouts has passed since `tick`.
-    pub(crate) fn is_older(&self, tick: u64, election_timeouts: u64) -> bool {
-        self.node.now().saturating_sub(tick) >= self.election_timeouts(election_timeouts)
     }
 }
 

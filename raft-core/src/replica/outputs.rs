@@ -41,7 +41,7 @@ pub enum StateAccess {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The next output. Take all of them after each [`poll`](Self::poll).
     pub fn next_output(&mut self) -> Option<Output> {
-        if let Some(notice) = self.notices.pop_front() {
+        if let Some(notice) = self.effects.notices.pop_front() {
             // It may report a change that no message shows.
             self.activity.record();
             return Some(Output::Notice(notice));

@@ -106,7 +106,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A server that waits for an operator after a panic serves no client, so it is reported like a halted one.
         if self.blocked_at().is_some() {
             Readiness::Halted
-        } else if self.dispute().is_some() && !self.is_halted() {
+        } else if self.dispute().is_some() && !self.node.is_halted() {
             Readiness::StatesDiffer
         } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.awaits_digest_entry() {
             Readiness::Ready
@@ -118,7 +118,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Decides whether this server has a write stall, and reports each change.
     pub(super) fn tick_write_stall(&mut self) {
         // A halted server has reported the real cause.
-        if self.is_halted() {
+        if self.node.is_halted() {
             return;
         }
         let commit_index = self.node.commit_index();
@@ -142,7 +142,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         };
         if self.write_monitor.stall != stall {
             self.write_monitor.stall = stall;
-            self.notice(stall.map_or(Notice::WriteStallEnded, Notice::WriteStall));
+            self.effects.notice(stall.map_or(Notice::WriteStallEnded, Notice::WriteStall));
         }
     }
 
@@ -187,7 +187,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// election timeout, because each costs a request to the leader.
     fn begin_lag_check(&self) -> Option<LagCheck> {
         let began = Moment { tick: self.node.now(), time: self.time };
-        if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.election_timeouts(1)) {
+        if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.node.election_timeouts(1)) {
             return None;
         }
         Some(LagCheck { began, sequence: self.node.forwarded_reads().sequence(), target: None })
@@ -210,14 +210,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this number of ticks without progress is a write stall.
     fn is_write_stall(&self, ticks: u32) -> bool {
-        u64::from(ticks) >= self.election_timeouts(WRITE_STALL.election_timeouts)
+        u64::from(ticks) >= self.node.election_timeouts(WRITE_STALL.election_timeouts)
             && self.node.config().tick.saturating_mul(ticks) >= WRITE_STALL.time
     }
 
     /// Whether more than `span` has passed, both by the clock and in ticks.
     fn has_passed(&self, span: Span, since: Moment) -> bool {
         self.time.saturating_sub(since.time) > span.time
-            && self.node.now().saturating_sub(since.tick) > self.election_timeouts(span.election_timeouts)
+            && self.node.now().saturating_sub(since.tick) > self.node.election_timeouts(span.election_timeouts)
     }
 }
 

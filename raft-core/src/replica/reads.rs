@@ -52,7 +52,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn read(&mut self, request: RequestId) {
         // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. A halted server
         // reports the halt instead: the node refuses the read.
-        if !self.is_halted()
+        if !self.node.is_halted()
             && let Some(refusal) = self.check_not_blocked().err().or(self.dispute())
         {
             return self.reply_to_read(request, Outcome::Refused(refusal));
@@ -69,7 +69,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Replies to a read that the node has confirmed, or holds it until the state has the time of the leader.
     pub(super) fn on_read_ready(&mut self, read: ReadId, kind: ReadKind) {
         if self.must_hold_reads() {
-            let until = self.node.now().saturating_add(self.election_timeouts(HOLD_TIMEOUTS));
+            let until = self.node.now().saturating_add(self.node.election_timeouts(HOLD_TIMEOUTS));
             self.reads.held.push_back(HeldRead { read, kind, until });
         } else {
             self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
@@ -90,14 +90,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a timer is pending, and the entry with the time of the leader can still arrive. A server with a full
     /// disk cannot store that entry, and a halted one does not apply it.
     fn must_hold_reads(&self) -> bool {
-        self.has_time_of_earlier_term() && self.has_free_space() && !self.is_halted()
+        self.has_time_of_earlier_term() && self.node.has_free_space() && !self.node.is_halted()
     }
 
     /// Replies to a read with `outcome`, or with a refusal if a dispute has begun while the read was waiting.
     pub(super) fn end_read(&mut self, read: ReadId, outcome: Outcome) {
         if let Some(request) = self.reads.requests.remove(&read) {
             // A halted server reports the halt instead, as it does for a write.
-            let dispute = if self.is_halted() { None } else { self.dispute() };
+            let dispute = if self.node.is_halted() { None } else { self.dispute() };
             self.reply_to_read(request, dispute.map_or(outcome, Outcome::Refused));
         }
     }

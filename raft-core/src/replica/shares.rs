@@ -143,7 +143,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a write is in progress, or is about to begin.
     pub(crate) fn is_writing(&self) -> bool {
-        (self.durable != self.begun || self.proposal_bytes() > 0) && !self.is_halted()
+        (self.stepper.is_writing() || self.proposal_bytes() > 0) && !self.node.is_halted()
     }
 
     /// Requests the permit to create a snapshot, and returns whether that may begin now.

@@ -77,9 +77,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// [notice](super::Output::Notice) reports the result.
     pub fn create_snapshot(&mut self) {
         self.is_snapshot_requested = false;
-        if self.is_halted() || self.snapshot.is_some() {
-            let refusal = if self.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
-            return self.notice(Notice::SnapshotRefused(refusal));
+        if self.node.is_halted() || self.snapshot.is_some() {
+            let refusal = if self.node.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
+            return self.effects.notice(Notice::SnapshotRefused(refusal));
         }
 
         // The snapshot must wait while a task has the state machine, while the state is still being loaded or checked
@@ -98,7 +98,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A snapshot that must free disk space keeps no entries for lagging followers.
         self.compaction.discards_tail = self.growth.begin_compaction(self.facts.total_size());
         if self.node.last_applied() <= self.node.log().snapshot_index() {
-            return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
+            return self.effects.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }
 
         // The next task of the state machine freezes the state, and `snapshot_frozen` then adds the digest.
@@ -115,7 +115,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the snapshot that was installed last survives a crash.
     pub(super) fn is_snapshot_durable(&self) -> bool {
-        self.node.last_install() <= self.durable
+        self.node.last_install() <= self.stepper.durable()
     }
 
     /// Begins `Producing`, after the state machine has captured the state with this digest.
@@ -164,7 +164,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let Some(snapshot) = &self.snapshot else { return false };
         // Each round waits until the previous one is durable, so that chunks do not pile up before the writes of the
         // log.
-        if snapshot.write.is_some_and(|write| write > self.durable) {
+        if snapshot.write.is_some_and(|write| write > self.stepper.durable()) {
             return false;
         }
         // Without chunks to write, the only work is to end `Writing`. In the other phases, a task is at work.
@@ -223,7 +223,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // The event may have ended the snapshot. Otherwise the next round waits for this write.
         if let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) {
-            snapshot.write = Some(self.begun);
+            snapshot.write = Some(self.stepper.begun());
         }
     }
 
@@ -236,7 +236,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         if has_failed {
-            self.compaction.retry_at = self.node.now().saturating_add(self.election_timeouts(RETRY_TIMEOUTS));
+            self.compaction.retry_at = self.node.now().saturating_add(self.node.election_timeouts(RETRY_TIMEOUTS));
         } else if self.facts.is_durable {
             // The state is in a database, which only makes a snapshot on demand. The next compaction may be due at once
             // and would replace it, but the transfer begins only with the follower's next response. So it is kept for

@@ -15,13 +15,14 @@ use super::apply::stall::TaskTimer;
 use super::apply::{database, decoding};
 use super::callers::Callers;
 use super::disk::growth::Growth;
-use super::disk::seal_timer::SealTimer;
+use super::effects::Effects;
 use super::members::{self, Members};
 use super::pipelining::Pipelining;
 use super::readiness::{LagMonitor, WriteMonitor};
 use super::reads::WaitingReads;
 use super::shares::Shares;
 use super::snapshot::compaction::Compaction;
+use super::stepper::Stepper;
 use super::stop::Stop;
 use super::upgrades::Upgrades;
 use super::writes::CatchUp;
@@ -38,7 +39,7 @@ use crate::types::config::Config;
 use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::error::{ConfigError, StartError};
 use crate::types::version::Versions;
-use crate::types::{Digest, Entry, LogIndex, Payload, Term, WriteId};
+use crate::types::{Digest, Entry, LogIndex, Payload, Term};
 
 /// The facts that a replica gets from the program that supervises it, rather than from a user.
 #[derive(Clone, Debug)]
@@ -155,7 +156,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             members: Members::new(&node),
             upgrades: Upgrades::default(),
             shares: Shares::new(node.config(), &limits),
-            is_campaign_due: node.is_only_voter(),
+            stepper: Stepper::new(&node),
+            effects: Effects::new(node.config().boot_id.unwrap_or_default()),
             node,
             transport,
             facts: applier.facts,
@@ -173,16 +175,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             has_backlog: false,
             pipelining: Pipelining::default(),
             catch_up: CatchUp::Unknown,
-            was_leader: false,
             lag: LagMonitor::default(),
             write_monitor: WriteMonitor::default(),
             reads: WaitingReads::default(),
-            begun: WriteId(0),
-            durable: WriteId(0),
-            actions: Vec::new(),
-            events: VecDeque::new(),
-            replies: VecDeque::new(),
-            notices: VecDeque::new(),
             transferred_when_full: false,
             is_dropping_data: false,
             growth: Growth::default(),
@@ -192,8 +187,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             snapshot_attempts: 0,
             restored_bytes: 0,
             is_snapshot_requested: false,
-            seal: SealTimer::default(),
-            observer: None,
         }
     }
 }

@@ -98,7 +98,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             StopStep::Digest => self.request_digest_entry(),
             StopStep::Transfer => self.handle(Event::ResignLeadership),
             StopStep::Done => {
-                self.seal();
+                super::stepper::seal(&mut self.node);
                 self.end_all_requests();
             }
         }

@@ -75,7 +75,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Makes one of the next tasks pass that state to `receiver`. It includes all entries that are applied now.
     #[doc(hidden)]
     pub fn capture_backup(&mut self, receiver: BackupReceiver) {
-        if !self.is_halted() {
+        if !self.node.is_halted() {
             self.backups.waiting.push_back(receiver);
         }
     }

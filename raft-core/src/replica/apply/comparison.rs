@@ -16,7 +16,6 @@
 //! yet.
 
 use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
 
 use super::digests::DigestProgress;
 use crate::replica::Replica;
@@ -72,7 +71,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server waits for the [digest entry](Self::request_digest_entry) for its state. It gives up after
     /// three election timeouts, not counting the time in which its state machine works.
     pub(in crate::replica) fn awaits_digest_entry(&self) -> bool {
-        self.lacks_digest_entry() && self.comparisons.waited < self.election_timeouts(WAIT_TIMEOUTS)
+        self.lacks_digest_entry() && self.comparisons.waited < self.node.election_timeouts(WAIT_TIMEOUTS)
     }
 
     /// Returns the refusal for all requests while the servers have different states, and none has a majority. This
@@ -95,7 +94,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.comparisons.waited = self.comparisons.waited.saturating_add(1);
         }
 
-        let retry_ticks = self.election_timeouts(1).div_ceil(ATTEMPTS_PER_TIMEOUT);
+        let retry_ticks = self.node.election_timeouts(1).div_ceil(ATTEMPTS_PER_TIMEOUT);
         if self.node.now().is_multiple_of(retry_ticks) {
             if let Some((index, _)) = self.open_comparison() {
                 self.ask_for_digests(index);
@@ -120,8 +119,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         let interval = |index: LogIndex| self.limits.state_digest_every.and_then(|every| index.0.checked_div(every));
         let has_passed_multiple = interval(self.node.log().last().index) > interval(covered);
-        let is_quiet = self.is_older(last_change, QUIET_TIMEOUTS);
-        let has_old_change = first_change.is_some_and(|first| self.is_older(first, UNRECORDED_TIMEOUTS));
+        let is_quiet = self.node.is_older(last_change, QUIET_TIMEOUTS);
+        let has_old_change = first_change.is_some_and(|first| self.node.is_older(first, UNRECORDED_TIMEOUTS));
         let is_due = has_passed_multiple || is_quiet || has_old_change;
         if is_due && self.has_comparison_ended() {
             self.begin_comparison();
@@ -178,12 +177,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
         } else if !asked.contains(&index) {
             // Without a digest, `next_digest` has dropped the request, because the state had passed the entry.
-            let digest = *whole;
-            if from == self.node.id() {
-                self.on_whole_digest(from, self.facts.versions, index, digest);
-            } else {
-                self.send_cluster_message(from, None, Content::WholeDigest(index, digest));
-            }
+            self.effects.send(from, Content::WholeDigest(index, *whole));
         }
     }
 
@@ -231,7 +225,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.comparisons.asked.remove(&report.digest.index);
         self.comparisons.last_report = Some(report);
-        self.events.push_back(Event::StateDigested(report));
+        self.effects.tell_node(Event::StateDigested(report));
     }
 
     /// Copies the progress from the state machine, and reacts to changes of the state and to disputes. Call this at the
@@ -252,7 +246,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         if progress.disputed != before.disputed {
-            self.notice(progress.disputed.map_or(Notice::DisputeEnded, |index| Notice::Dispute { index }));
+            self.effects.notice(progress.disputed.map_or(Notice::DisputeEnded, |index| Notice::Dispute { index }));
         }
         if let Some(refusal) = self.dispute() {
             // The replies that the caller has not taken yet come from a state that may be wrong. The commands are
@@ -270,7 +264,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_lacking =
             self.needed_digest_entry().is_some() || self.node.last_applied() < self.comparisons.stops_after;
         // In these cases, a wait would probably only end with its timeout.
-        let is_stuck = self.dispute().is_some() || self.is_halted() || self.blocked_at().is_some();
+        let is_stuck = self.dispute().is_some() || self.node.is_halted() || self.blocked_at().is_some();
         is_lacking && self.limits.compares_states() && !is_stuck
     }
 
@@ -293,23 +287,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Asks the leader, which may be this server, for the digest entry that this server needs.
     fn ask_for_digest_entry(&mut self) {
-        if self.is_halted() {
+        if self.node.is_halted() {
             return;
         }
         let Some(index) = self.needed_digest_entry() else { return };
         let Some(leader) = self.node.leader() else { return };
-        if leader == self.node.id() {
-            self.on_ask_digest_entry(index);
-        } else {
-            self.send_cluster_message(leader, None, Content::AskDigestEntry(index));
-        }
+        self.effects.send(leader, Content::AskDigestEntry(index));
     }
 
     /// Begins a comparison for the last entry of the log. Does nothing unless this server leads.
     fn begin_comparison(&mut self) {
         // A new leader first applies the entries of earlier terms, which may contain a digest entry; index 0 asks for
         // no entry beyond those. With a full disk, it could not record the result.
-        if self.has_applied_as_leader(LogIndex(0)) && self.has_free_space() {
+        if self.node.has_applied_as_leader(LogIndex(0)) && self.node.has_free_space() {
             let index = self.node.log().last().index;
             self.comparisons.latest = Some((index, self.node.now()));
             self.comparisons.first_change = None;
@@ -319,15 +309,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Asks all members, including this leader, for their digests after the entry at `index`.
     fn ask_for_digests(&mut self, index: LogIndex) {
-        if self.is_halted() {
-            return;
+        if self.node.as_leader().is_some() {
+            for to in self.node.follower_ids().chain([self.node.id()]) {
+                self.effects.send(to, Content::AskDigest(index));
+            }
         }
-        let Some(leader) = self.node.as_leader() else { return };
-        let followers: Vec<NodeId> = leader.followers().iter().map(|(id, _)| *id).collect();
-        for to in followers {
-            self.send_cluster_message(to, None, Content::AskDigest(index));
-        }
-        self.on_ask_digest(self.node.id(), index);
     }
 
     /// Returns the entry and the beginning of the last comparison, if its result is not recorded yet.
@@ -345,7 +331,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// because the pause is only known after that.
     fn has_comparison_ended(&self) -> bool {
         self.comparisons.asked.is_empty()
-            && self.open_comparison().is_none_or(|(_, began)| self.is_older(began, COMPARISON_TIMEOUTS))
+            && self.open_comparison().is_none_or(|(_, began)| self.node.is_older(began, COMPARISON_TIMEOUTS))
     }
 
     /// The last entry whose digest is recorded. Includes the digest entries that this leader has appended, but not

@@ -61,9 +61,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(in crate::replica) fn dry_run(&mut self, request: RequestId, version: u32) {
         // The activation itself has the answer in these cases.
         if version <= self.active_version() || !self.facts.versions.contains(version) || self.has_failed_to_migrate() {
-            return self.reply(request, Outcome::Done);
+            return self.effects.reply(request, Outcome::Done);
         }
-        let last_read = self.node.now().saturating_add(self.election_timeouts(CATCH_UP_TIMEOUTS));
+        let last_read = self.node.now().saturating_add(self.node.election_timeouts(CATCH_UP_TIMEOUTS));
         self.dry_runs.push(DryRun { request, version, stage: Stage::CatchingUp, last_read });
         self.read(request);
     }
@@ -72,7 +72,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn reply_to_read(&mut self, request: RequestId, outcome: Outcome) {
         let active = self.active_version();
         let Some(run) = self.dry_runs.iter_mut().find(|run| run.request == request) else {
-            return self.reply(request, outcome);
+            return self.effects.reply(request, outcome);
         };
         // A server that was behind may have found the activation in its log.
         let outcome = if run.version <= active { Outcome::Done } else { outcome };
@@ -84,7 +84,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             outcome => {
                 self.dry_runs.retain(|run| run.request != request);
-                self.reply(request, outcome);
+                self.effects.reply(request, outcome);
             }
         }
     }
@@ -106,12 +106,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // The caller may use the id again, so its read must not reply later.
             self.reads.forget(request);
             let outcome = match stage {
-                _ if self.is_halted() => Outcome::Refused(Refusal::Halted),
+                _ if self.node.is_halted() => Outcome::Refused(Refusal::Halted),
                 Stage::CatchingUp => Outcome::Refused(Refusal::Cancelled),
                 Stage::Refused(refusal) => Outcome::Refused(refusal),
                 Stage::Ready | Stage::Running => blocked(version, "it has not ended in time: raise the timeout".into()),
             };
-            self.reply(request, outcome);
+            self.effects.reply(request, outcome);
         }
     }
 
@@ -136,7 +136,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let outcome = match (report.failure, &report.fault) {
             (Some(reason), _) => {
                 mark!(DryRunFailed);
-                self.notice(Notice::DryRunFailed { version, reason: reason.clone() });
+                self.effects.notice(Notice::DryRunFailed { version, reason: reason.clone() });
                 blocked(version, reason)
             }
             (None, Some(_)) => Outcome::Refused(Refusal::Halted),
@@ -144,10 +144,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         };
         let running = self.dry_runs.extract_if(.., |run| run.stage == Stage::Running).next();
         if let Some(run) = running {
-            self.reply(run.request, outcome);
+            self.effects.reply(run.request, outcome);
         }
         if let Some(fault) = report.fault {
-            self.events.push_front(fault.into());
+            self.effects.halt_node(fault);
         }
     }
 }

@@ -192,7 +192,7 @@ impl<M: StateMachine> MachineTask<M> {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Takes the next work of the state machine. Returns `None` if there is none, or if another task is not finished.
     pub(in crate::replica) fn take_task(&mut self) -> Option<MachineTask<M>> {
-        if self.is_halted() || self.is_machine_away() {
+        if self.node.is_halted() || self.is_machine_away() {
             return None;
         }
 
@@ -254,8 +254,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.facts = applier.facts;
         self.own_writes.pending_cost.finish_applying();
         self.applier = Some(applier);
-        self.replies.append(&mut replies);
-        self.events.append(&mut events);
+        self.effects.replies.append(&mut replies);
+        self.effects.events.append(&mut events);
         // This follows the replies, because a dispute revokes them.
         self.update_digest_progress();
         match work {
@@ -264,18 +264,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 // closer, even if they are small (fault P6).
                 let work_bytes = usize::try_from(work_done / WORK_PER_BYTE).unwrap_or(usize::MAX);
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
-                self.events.push_back(applied);
+                self.effects.tell_node(applied);
                 // The database has flushed, so the log may now be compacted up to the placeholder.
                 if placeholder.is_some() {
                     self.compaction.flushed = placeholder;
                 }
             }
             // A fault comes first, so that the node appends no report of a wrong state.
-            TaskWork::Applied(fault) => self.events.push_front(fault),
-            TaskWork::Restored(event) => self.events.push_back(event),
+            TaskWork::Applied(fault) => self.effects.halt_node(fault),
+            TaskWork::Restored(event) => self.effects.tell_node(event),
             TaskWork::RestoreRejected(index, error) => {
-                self.notice(Notice::SnapshotNotRestored { index, reason: error.what });
-                self.events.push_back(Event::RestoreFailed(index));
+                self.effects.notice(Notice::SnapshotNotRestored { index, reason: error.what });
+                self.effects.tell_node(Event::RestoreFailed(index));
             }
             TaskWork::Digested(report, whole) => self.finish_digest(report, whole),
             TaskWork::DryRunEnded(version, report) => self.finish_dry_run(version, report),
@@ -340,7 +340,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.panics.admit(entry, &mut self.apply_state.skipped).map_err(|step| self.skip_missed(step))?;
                 let (batch, requests) = self.own_writes.admit(&mut self.apply_state, entry);
                 if matches!(entry.payload, Payload::Configuration(_)) {
-                    self.own_writes.refuse_if_removed(entry.index, &self.apply_state.origins, &mut self.replies);
+                    self.own_writes.refuse_if_removed(
+                        entry.index,
+                        &self.apply_state.origins,
+                        &mut self.effects.replies,
+                    );
                 }
 
                 // An upgrade makes a snapshot due at once, so that a later release need not support the previous

@@ -120,7 +120,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The panic for which this server awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator. It
     /// refuses reads and writes meanwhile.
     pub(crate) fn blocking_panic(&self) -> Option<&MachinePanic> {
-        self.panics.blocking.as_ref().filter(|_| !self.is_halted())
+        self.panics.blocking.as_ref().filter(|_| !self.node.is_halted())
     }
 
     /// The step before which this server waits for an operator, if it is blocked.
@@ -145,16 +145,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if is_in_snapshot || is_skip_committed {
             self.panics.blocking = None;
             self.await_replay();
-            self.notice(Notice::Unblocked);
+            self.effects.notice(Notice::Unblocked);
         } else if decided_at.is_none() && step.index <= self.panics.applied_elsewhere {
             // Another server has applied the step, so the leader will not skip it. No decision will come, and the
             // entries that wait would fill the memory.
             self.handle(Fault::PanickedOnApplied(panic).into());
         } else if !self.panics.is_announced {
             self.panics.is_announced = true;
-            self.notice(Notice::Blocked(panic.into()));
+            self.effects.notice(Notice::Blocked(panic.into()));
             if self.panics.skip == Some(step) {
                 self.request_unattended(ClusterRequest::Skip(step));
+                self.settle();
             }
         }
     }
@@ -191,7 +192,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Queues a notice for each skipped step, except for the first `earlier` ones.
     pub(super) fn announce_skips(&mut self, earlier: usize) {
-        self.notices.extend(self.apply_state.skipped.steps.iter().skip(earlier).copied().map(Notice::Skipped));
+        for step in self.apply_state.skipped.steps.iter().skip(earlier) {
+            self.effects.notice(Notice::Skipped(*step));
+        }
     }
 }
 

@@ -36,17 +36,17 @@ pub(in crate::replica) struct PanicReports {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Drops expired reports. A blocked follower repeats its own report once per heartbeat interval.
     pub(in crate::replica) fn tick_panic_reports(&mut self) {
-        let lifetime = self.election_timeouts(1);
+        let lifetime = self.node.election_timeouts(1);
         let PanicReports { reports, leading_ticks } = &mut self.panics.reports;
         reports.retain(|_, (_, received)| self.node.now().saturating_sub(*received) < lifetime);
         *leading_ticks = if self.node.as_leader().is_some() { leading_ticks.saturating_add(1) } else { 0 };
 
         if let Some(step) = self.blocked_at()
-            && self.is_heartbeat_due()
+            && self.node.is_heartbeat_due()
             && let Some(leader) = self.node.leader()
             && leader != self.node.id()
         {
-            self.send_cluster_message(leader, None, Content::Blocked(step));
+            self.effects.send(leader, Content::Blocked(step));
         }
     }
 
@@ -63,7 +63,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             SkipDecision::Skip(step) => self.check_skip(step)?,
             SkipDecision::ResumeTimers => self.check_resumption()?,
         }
-        if !self.has_free_space() {
+        if !self.node.has_free_space() {
             return Err(Refusal::DiskFull);
         }
 
@@ -108,7 +108,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // A decision that is not applied yet may still suspend or resume the timers.
         let last_decision = self.panics.decisions.keys().next_back().copied().unwrap_or_default();
-        if !self.has_applied_as_leader(last_decision) {
+        if !self.node.has_applied_as_leader(last_decision) {
             return Err(Refusal::ChangeInProgress);
         }
         if self.apply_state.skipped.are_timers_suspended { Ok(()) } else { Err(Refusal::Unchanged) }

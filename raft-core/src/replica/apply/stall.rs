@@ -53,7 +53,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the running task has taken too long, or a panic has blocked the state machine.
     pub(in crate::replica) fn is_stalled(&self) -> bool {
-        let hangs = self.is_machine_away() && self.task_timer.ticks >= self.election_timeouts(STALL_TIMEOUTS);
+        let hangs = self.is_machine_away() && self.task_timer.ticks >= self.node.election_timeouts(STALL_TIMEOUTS);
         hangs || self.blocked_at().is_some()
     }
 
@@ -61,7 +61,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// A stalled state machine does not count: the followers continue without it.
     pub(crate) fn is_behind(&self) -> bool {
-        self.is_machine_away() && self.task_timer.ticks >= self.election_timeouts(1) && !self.is_stalled()
+        self.is_machine_away() && self.task_timer.ticks >= self.node.election_timeouts(1) && !self.is_stalled()
     }
 
     /// Advances the timer of the task. A stalled leader asks its followers for their health once per heartbeat
@@ -79,13 +79,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         let Some(leader) = self.node.as_leader() else { return };
-        if !self.is_stalled() || !self.is_heartbeat_due() {
+        if !self.is_stalled() || !self.node.is_heartbeat_due() {
             return;
         }
         let followers: Vec<NodeId> = leader.followers().iter().map(|(id, _)| *id).collect();
-        let token = self.members.next_token();
+        let token = self.effects.next_token();
         for to in followers {
-            self.send_cluster_message(to, None, Content::AskHealth(token));
+            self.effects.send(to, Content::AskHealth(token));
         }
     }
 
@@ -101,7 +101,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // The first such report sets the time of the transfer. A slow command may be just about to finish here too, so
         // the task gets the same time again. After a panic, waiting does not help.
-        let pause = self.election_timeouts(STALL_TIMEOUTS);
+        let pause = self.node.election_timeouts(STALL_TIMEOUTS);
         let task = &mut self.task_timer;
         let first_due = if panicked_at.is_some() { 0 } else { task.leading_ticks.saturating_mul(2) };
         let due = *task.transfer_at.get_or_insert(first_due);
@@ -111,7 +111,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // A transfer may fail, and each attempt delays the writes of the followers. So the next one waits.
         task.transfer_at = Some(task.leading_ticks.saturating_add(pause));
-        self.notice(Notice::MachineStalled { target });
+        self.effects.notice(Notice::MachineStalled { target });
         self.handle(Event::TransferLeadership(target));
     }
 
@@ -119,7 +119,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(in crate::replica) fn declines_election(&self, body: &Body) -> bool {
         matches!(body, Body::TimeoutNow | Body::PreVoteResponse(..))
             && self.is_stalled()
-            && self.task_timer.leaderless_ticks < self.election_timeouts(DECLINE_TIMEOUTS)
+            && self.task_timer.leaderless_ticks < self.node.election_timeouts(DECLINE_TIMEOUTS)
     }
 }
 

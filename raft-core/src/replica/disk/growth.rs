@@ -163,19 +163,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A low follower only drops entries while it has a recent report of the leader. The leader does not repeat a
         // report without a shortage by itself, so it responds here.
         if is_from_follower && shortage == Some(Refusal::DiskFull) {
-            self.send_cluster_message(from, None, Content::Shortage(self.leader_report()));
+            self.effects.send(from, Content::Shortage(self.leader_report()));
         }
     }
 
     /// Checks the disk, and reacts to a shortage: with a compaction, a report, a leadership transfer or a notice.
     pub(crate) fn tick_growth(&mut self) {
-        if self.is_halted() {
+        if self.node.is_halted() {
             return;
         }
         let Some(size) = self.facts.total_size() else { return };
         let now = self.node.now();
 
-        let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
+        let lifetime = self.node.election_timeouts(REPORT_TIMEOUTS);
         self.growth.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
 
         self.growth.size_max = self.growth.size_max.max(size);
@@ -188,7 +188,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let refusal = self.growth_refusal(0);
         if self.growth.noticed != refusal {
             self.growth.noticed = refusal;
-            self.notice(refusal.map_or(Notice::GrowthAccepted, Notice::GrowthRefused));
+            self.effects.notice(refusal.map_or(Notice::GrowthAccepted, Notice::GrowthRefused));
         }
     }
 
@@ -201,7 +201,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A snapshot uses the space that was kept for it, until the previous one is deleted. That must not begin a
         // shortage, so its bytes are not needed again. Nor must it end one, so a low disk gets no such credit.
         if let Some(snapshot) = &self.snapshot {
-            self.growth.extra_snapshot = (snapshot.written_bytes, now.saturating_add(self.election_timeouts(1)));
+            self.growth.extra_snapshot = (snapshot.written_bytes, now.saturating_add(self.node.election_timeouts(1)));
         }
         let (extra_bytes, until) = self.growth.extra_snapshot;
         let already_written = if now < until && self.growth.low_since.is_none() { extra_bytes } else { 0 };
@@ -225,7 +225,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // A low disk may stay low, however often it is compacted. So it gets one attempt per election timeout.
         let is_paused = now < self.compaction.retry_at
-            || (self.growth.low_since.is_some() && !now.is_multiple_of(self.election_timeouts(1)));
+            || (self.growth.low_since.is_some() && !now.is_multiple_of(self.node.election_timeouts(1)));
         if is_paused || self.snapshot.is_some() || self.facts.is_durable {
             return false;
         }
@@ -256,7 +256,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn send_growth_report(&mut self) {
         let report = if self.node.as_leader().is_some() { self.leader_report() } else { self.follower_report() };
         let has_changed = self.growth.reported != report;
-        let is_repeated = report.is_some() && self.node.now().is_multiple_of(self.election_timeouts(1));
+        let is_repeated = report.is_some() && self.node.now().is_multiple_of(self.node.election_timeouts(1));
         if !has_changed && !is_repeated {
             return;
         }
@@ -267,7 +267,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             None => self.node.leader().into_iter().collect(),
         };
         for to in receivers {
-            self.send_cluster_message(to, None, Content::Shortage(report));
+            self.effects.send(to, Content::Shortage(report));
         }
     }
 
@@ -296,7 +296,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn transfer_if_low(&mut self) {
         // Each attempt waits first: compaction may help, or the other disks may become low too.
         let low_ticks = self.growth.low_since.map_or(0, |since| self.node.now().saturating_sub(since));
-        if low_ticks == 0 || !low_ticks.is_multiple_of(self.election_timeouts(TRANSFER_TIMEOUTS)) {
+        if low_ticks == 0 || !low_ticks.is_multiple_of(self.node.election_timeouts(TRANSFER_TIMEOUTS)) {
             return;
         }
         let Some(leader) = self.node.as_leader() else { return };
@@ -321,7 +321,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this follower drops entries that may grow the state. That needs a recent report of the leader, which
     /// shows that the quorum does not depend on this server.
     pub(crate) fn is_saving_space(&self) -> bool {
-        let is_recent = |at| self.node.now().saturating_sub(at) < self.election_timeouts(REPORT_TIMEOUTS);
+        let is_recent = |at| self.node.now().saturating_sub(at) < self.node.election_timeouts(REPORT_TIMEOUTS);
         self.is_low_alone() && self.growth.leader_reported_at.is_some_and(is_recent)
     }
 

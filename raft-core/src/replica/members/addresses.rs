@@ -238,7 +238,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// start.
     fn report_missing_addresses(&mut self) {
         // A short time without a leader is normal after a start, so the notice waits for a few elections.
-        let is_stuck = self.node.role() == RoleName::PreCandidate && self.node.now() > self.election_timeouts(4);
+        let is_stuck = self.node.role() == RoleName::PreCandidate && self.node.now() > self.node.election_timeouts(4);
         // Without any list, the transport may not need addresses.
         let has_list = !self.node.config().addresses.is_empty();
         if !is_stuck || !has_list || self.members.addresses.has_reported_missing {
@@ -248,7 +248,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.addresses.has_reported_missing = true;
         for peer in self.node.configuration().voters().to_vec() {
             if peer != self.node.id() && self.address_of(peer).is_none() {
-                self.notice(Notice::AddressMissing { peer });
+                self.effects.notice(Notice::AddressMissing { peer });
             }
         }
     }
@@ -259,10 +259,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let id = self.node.id();
         let now = self.node.now();
         let timeout = self.node.config().election_timeout_ticks;
-        let lifetime = self.election_timeouts(CONTACT_TIMEOUTS);
+        let lifetime = self.node.election_timeouts(CONTACT_TIMEOUTS);
         self.members.addresses.contacts.tick(self.node.leader(), now, lifetime);
         self.report_missing_addresses();
-        if !self.is_heartbeat_due() {
+        if !self.node.is_heartbeat_due() {
             return;
         }
 
@@ -276,8 +276,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             None => self.node.awaited_peers(),
         };
         for to in awaited.into_iter().filter(|to| *to != id) {
-            let Some(own) = self.contact(id) else { return };
-            self.send_cluster_message(to, Some(own), Content::Address);
+            if self.address_of(id).is_none() {
+                return;
+            }
+            self.effects.send_with_address(to, id, Content::Address);
         }
     }
 }

@@ -163,9 +163,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Once per election timeout, makes the next poll check which voters are due.
     pub(in crate::replica) fn tick_clocks(&mut self) {
-        self.members.clocks.is_check_due |= self.node.now().is_multiple_of(self.election_timeouts(1));
+        self.members.clocks.is_check_due |= self.node.now().is_multiple_of(self.node.election_timeouts(1));
         // Writes are waiting, so a lost message is repeated without backoff.
-        if self.node.role() == RoleName::Leader && self.awaits_second_clock() && self.is_heartbeat_due() {
+        if self.node.role() == RoleName::Leader && self.awaits_second_clock() && self.node.is_heartbeat_due() {
             self.renew_clocks();
         }
     }
@@ -201,7 +201,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             match message {
                 Received::Opening => self.ask_for_clock(from),
                 Received::Question { question, is_other_disk } => {
-                    self.send_cluster_message(from, None, Content::Clock(question, own_unix));
+                    self.effects.send(from, Content::Clock(question, own_unix));
                     if !is_other_disk {
                         self.ask_in_return(from, question);
                     }
@@ -230,7 +230,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// restarted begins one itself.
     fn ask_due_voters(&mut self) {
         let now = self.node.now();
-        let timeout = self.election_timeouts(1);
+        let timeout = self.node.election_timeouts(1);
         while let Some((id, voter)) = self.members.clocks.voters.iter_mut().find(|(_, voter)| voter.ask_at <= now) {
             voter.ask_at = now + timeout * (1 << voter.attempts).min(INTERVAL_TIMEOUTS);
             voter.attempts = (voter.attempts + 1).min(INTERVAL_TIMEOUTS.ilog2());
@@ -260,18 +260,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn ask_for_clock(&mut self, id: NodeId) {
-        let question = ClockQuestion { boot_id: self.members.last_token.boot_id, asked_at: self.time };
-        self.send_cluster_message(id, None, Content::AskClock(question));
+        let question = ClockQuestion { boot_id: self.node.config().boot_id.unwrap_or_default(), asked_at: self.time };
+        self.effects.send(id, Content::AskClock(question));
     }
 
     /// Records that a voter's clock has shown `unix` at some moment since `question` was sent.
     fn record_clock(&mut self, from: NodeId, question: ClockQuestion, unix: Duration) {
         // An earlier process had another monotonic clock.
-        if question.boot_id != self.members.last_token.boot_id || question.asked_at > self.time {
+        if question.boot_id != self.node.config().boot_id.unwrap_or_default() || question.asked_at > self.time {
             return;
         }
         let now = self.node.now();
-        let ask_at = now + self.election_timeouts(INTERVAL_TIMEOUTS);
+        let ask_at = now + self.node.election_timeouts(INTERVAL_TIMEOUTS);
         let Some(voter) = self.members.clocks.voters.get_mut(&from) else { return };
         let measured = OffsetRange { low: offset(unix, self.time), high: offset(unix, question.asked_at) };
         // A slow response must not blur a precise result. One that contradicts it shows that the clock has changed.

@@ -78,7 +78,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.node.has_committed_in_term() {
             return Err(Refusal::NoCommitInTerm);
         }
-        if self.is_settled() { Ok(()) } else { Err(Refusal::ChangeInProgress) }
+        if self.node.is_settled() { Ok(()) } else { Err(Refusal::ChangeInProgress) }
     }
 
     /// Whether this member is the leader itself, or has responded to it within an election timeout.
@@ -91,7 +91,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this follower has not confirmed its challenge in time. Its responses may then come from a lost disk.
     fn has_failed_challenge(&self, id: NodeId) -> bool {
         let challenge = self.node.as_leader().and_then(|leader| leader.follower(id)?.unconfirmed_challenge());
-        challenge.is_some_and(|challenge| self.is_older(challenge.since, CHALLENGE_TIMEOUTS))
+        challenge.is_some_and(|challenge| self.node.is_older(challenge.since, CHALLENGE_TIMEOUTS))
     }
 
     /// Returns the first reason for which a new voter of this change does not catch up.
@@ -108,10 +108,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let progress = self.node.as_leader()?.follower(id)?;
 
         // The leader has recently dropped a message of this server, for example because of other settings.
-        if let Some(refused) = self.node.refusal_of(id).filter(|refused| !self.is_older(refused.seen_at, 1)) {
+        if let Some(refused) = self.node.refusal_of(id).filter(|refused| !self.node.is_older(refused.seen_at, 1)) {
             // This obstacle ends the request, so it must be certain. The refused process may be the old machine, while
             // the connection to the new one is still being made.
-            if !self.is_older(progress.last_active, REFUSED_TIMEOUTS) {
+            if !self.node.is_older(progress.last_active, REFUSED_TIMEOUTS) {
                 return None;
             }
             return Some(Obstacle::Refused { id, mismatch: refused.mismatch.clone() });
@@ -193,7 +193,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Returns a plan that the node will accept, or the reason why the request is impossible now. Changes nothing.
     fn plan(&self, request: &ClusterRequest) -> Result<Plan, Refusal> {
-        if self.is_halted() {
+        if self.node.is_halted() {
             return Err(Refusal::Halted);
         }
         let leader = self.node.as_leader().ok_or(Refusal::NotLeader { leader: self.node.leader() })?;
@@ -404,7 +404,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a membership change is uncommitted, or waits for new voters to catch up.
     pub(in crate::replica) fn is_changing(&self) -> bool {
-        !self.is_settled() || self.pending_change().is_some()
+        !self.node.is_settled() || self.pending_change().is_some()
     }
 
     /// Returns the role of a member, or `None` for a non-member. Only the leader can tell that a member is catching up,
@@ -433,11 +433,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             MemberRole::Learner
         };
         Some(role)
-    }
-
-    /// Whether the configuration is committed and no second step of a joint change follows.
-    pub(super) fn is_settled(&self) -> bool {
-        !self.node.configuration().is_joint() && self.node.configuration_index() <= self.node.commit_index()
     }
 
     /// Returns the change that waits for new voters to catch up, also while it is deferred.

@@ -11,6 +11,7 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::error::Refusal;
+use crate::types::message::cluster_request::Content;
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
@@ -62,17 +63,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A reset has its own message.
         if self.node.has_lost_disk() && !self.node.config().was_reset() && !self.members.has_reported_lost_disk {
             self.members.has_reported_lost_disk = true;
-            self.notice(Notice::DiskReplaced { id: self.node.id() });
+            self.effects.notice(Notice::DiskReplaced { id: self.node.id() });
         }
 
         let is_check_due = self.members.removal.tick(self.is_membership_unverified(), self.node.now());
         if is_check_due {
-            let token = self.members.next_token();
+            let token = self.effects.next_token();
             self.members.removal.begin_check(token);
             // An attempt without a version changes nothing. The response shows whether this server is a member with
             // this disk.
             let change = ClusterRequest::Promote { id: self.node.id() };
-            self.send_attempt(Attempt { token, change, version: None });
+            self.send_to_leader(&Content::Request(Attempt { token, change, version: None }));
         }
     }
 
@@ -109,7 +110,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Verdict::Refused(Refusal::NoMember { .. }) if !self.is_rejoining() => {
                 let is_first = self.members.removal.on_removed(RemovalKind::Removed, now);
                 if is_first {
-                    self.notice(Notice::Removed);
+                    self.effects.notice(Notice::Removed);
                 }
             }
             // A server that has lost its disk must keep running until its new disk is recorded.

@@ -77,7 +77,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn is_fit_to_lead(&self) -> bool {
         self.readiness() == Readiness::Ready
             && self.member_role(self.node.id()) == Some(MemberRole::Voter)
-            && self.has_free_space()
+            && self.node.has_free_space()
             && !self.growth.is_low()
             && !self.is_stalled()
     }

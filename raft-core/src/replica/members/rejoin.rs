@@ -150,17 +150,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !self.is_rejoining() {
             return;
         }
-        let is_recorded = self.is_settled() && records_own_disk(self.node.configuration(), &self.node);
+        let is_recorded = self.node.is_settled() && records_own_disk(self.node.configuration(), &self.node);
         if is_recorded && !self.is_demoted() {
             return self.end_rejoin(Notice::Rejoined);
         }
 
         self.report_rejoin_delay();
-        if !self.is_heartbeat_due() {
+        if !self.node.is_heartbeat_due() {
             return;
         }
         // The request continues while this server catches up, because the response also reveals a removal.
-        let request = Content::ReplaceDisk(self.members.rejoin.old_disk(self.node.now(), self.election_timeouts(1)));
+        let request =
+            Content::ReplaceDisk(self.members.rejoin.old_disk(self.node.now(), self.node.election_timeouts(1)));
         self.send_to_leader(&request);
         if is_recorded {
             self.request_promotion();
@@ -186,7 +187,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn on_rejoin_accepted(&mut self, member: RecordedMember) {
         // No other process runs as this member. An earlier `Replaced` came from late responses of the old disk.
         self.members.removal.on_member();
-        let stored_at = self.node.now() + self.election_timeouts(1);
+        let stored_at = self.node.now() + self.node.election_timeouts(1);
         self.members.rejoin.accept(member, self.node.incarnation(), self.node.lineage(), stored_at);
         if !member.disk.is_known() {
             self.on_added();
@@ -195,20 +196,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Counts a tick of waiting, and reports each new reason for a long wait.
     fn report_rejoin_delay(&mut self) {
-        let patience = self.election_timeouts(PATIENCE_TIMEOUTS);
+        let patience = self.node.election_timeouts(PATIENCE_TIMEOUTS);
         let rejoin = &mut self.members.rejoin;
         rejoin.wait.ticks += 1;
         let delay = rejoin.wait.reason;
         if rejoin.wait.ticks.is_multiple_of(patience) && rejoin.reported != Some(delay) {
             rejoin.reported = Some(delay);
-            self.notice(Notice::RejoinDelayed(delay));
+            self.effects.notice(Notice::RejoinDelayed(delay));
         }
     }
 
     fn end_rejoin(&mut self, notice: Notice) {
         self.members.rejoin = Rejoin::default();
         self.withdraw_promotion();
-        self.notice(notice);
+        self.effects.notice(notice);
     }
 }
 

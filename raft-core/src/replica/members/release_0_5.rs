@@ -79,7 +79,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns whether the node may respond to a message that introduces a member. Its sender would record this disk.
     pub(super) fn admit_introduction(&mut self) -> bool {
         // The leader that adds this server may never respond to its requests: it may have another lineage, for example.
-        let expects_response = self.members.rejoin.wait.ticks < self.election_timeouts(PATIENCE_TIMEOUTS);
+        let expects_response = self.members.rejoin.wait.ticks < self.node.election_timeouts(PATIENCE_TIMEOUTS);
         if self.awaits_former_vote() && expects_response {
             return false;
         }

@@ -47,13 +47,13 @@ pub(super) struct StopCheck {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins to check whether the cluster continues if `server` is stopped now.
     pub(in crate::replica) fn check_stoppable(&mut self, request: RequestId, server: NodeId) {
-        if self.is_halted() {
-            self.reply(request, Outcome::Refused(Refusal::Halted));
+        if self.node.is_halted() {
+            self.effects.reply(request, Outcome::Refused(Refusal::Halted));
         } else if self.members.stop_checks.len() >= super::REQUESTS_MAX {
-            self.reply(request, Outcome::Refused(Refusal::Overloaded));
+            self.effects.reply(request, Outcome::Refused(Refusal::Overloaded));
         } else {
-            let token = self.members.next_token();
-            let deadline = self.node.now().saturating_add(self.election_timeouts(2));
+            let token = self.effects.next_token();
+            let deadline = self.node.now().saturating_add(self.node.election_timeouts(2));
             let check = StopCheck {
                 request,
                 server,
@@ -76,11 +76,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         // One round of questions serves all open checks. This server's own report needs no message.
-        let token = self.members.next_token();
+        let token = self.effects.next_token();
         for to in self.peer_ids() {
             // The links go first, because the check is decided when the health report arrives.
-            self.send_cluster_message(to, None, Content::AskLinks(token));
-            self.send_cluster_message(to, None, Content::AskHealth(token));
+            self.effects.send(to, Content::AskLinks(token));
+            self.effects.send(to, Content::AskHealth(token));
         }
         self.on_links(self.node.id(), token, &self.reached_members());
         self.on_health(self.node.id(), &self.health(token));
@@ -94,7 +94,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Sends this server's health to a member that has asked for it.
     pub(super) fn on_ask_health(&mut self, from: NodeId, token: Token) {
         if self.node.configuration().is_member(from) {
-            self.send_cluster_message(from, None, Content::Health(self.health(token)));
+            self.effects.send(from, Content::Health(self.health(token)));
         }
     }
 
@@ -105,14 +105,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         let reached = self.reached_members();
-        let probe = self.members.next_token();
+        let probe = self.effects.next_token();
         for to in self.node.configuration().members() {
             // The sender probes its own links.
             if to != from && to != self.node.id() && !reached.contains(&to) {
-                self.send_cluster_message(to, None, Content::AskHealth(probe));
+                self.effects.send(to, Content::AskHealth(probe));
             }
         }
-        self.send_cluster_message(from, None, Content::Links(token, reached));
+        self.effects.send(from, Content::Links(token, reached));
     }
 
     /// Passes the links of a server to all open checks. The next health report decides whether they succeed.
@@ -137,7 +137,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Returns the members that have reported their health to this server within the last election timeout.
     fn reached_members(&self) -> Vec<NodeId> {
-        let since = self.node.now().saturating_sub(self.election_timeouts(1));
+        let since = self.node.now().saturating_sub(self.node.election_timeouts(1));
         self.members.reached_at.iter().filter(|(_, at)| **at >= since).map(|(id, _)| *id).collect()
     }
 
@@ -148,7 +148,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // space. It drops them if its disk is full, or if it is *low alone*: nearly full, while the others are a quorum
         // with space (`disk/growth.rs`).
         let is_ready = self.readiness() == Readiness::Ready && !self.is_stalled();
-        let is_healthy = is_ready && self.has_free_space() && !self.is_low_alone();
+        let is_healthy = is_ready && self.node.has_free_space() && !self.is_low_alone();
         let applied = if is_healthy { Some(node.last_applied()) } else { None };
 
         // Only a leader that has committed in its term has the current commit index. Its configuration must be
@@ -168,7 +168,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         });
 
         for (request, result) in ended {
-            self.reply(request, result.map_or_else(Outcome::Refused, |()| Outcome::Done));
+            self.effects.reply(request, result.map_or_else(Outcome::Refused, |()| Outcome::Done));
         }
     }
 }

@@ -91,7 +91,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_placeholder = meta.state.is_none() && meta.last_included_index > LogIndex(0);
         // The backup needs a real snapshot, and must not wait for one if the server has halted or the last attempt has
         // just failed. A backup that fails here sets no pin, which would only delay compaction.
-        if is_placeholder && (self.is_halted() || self.node.now() < self.compaction.retry_at) {
+        if is_placeholder && (self.node.is_halted() || self.node.now() < self.compaction.retry_at) {
             return Err(StorageError::Io { what: "no snapshot of the database can be written".into() });
         }
 
@@ -113,7 +113,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Delays compaction by at least this number of election timeouts.
     pub(crate) fn pin_snapshot(&mut self, timeouts: u64) {
-        let until = self.node.now().saturating_add(self.election_timeouts(timeouts));
+        let until = self.node.now().saturating_add(self.node.election_timeouts(timeouts));
         self.compaction.pinned_until = self.compaction.pinned_until.max(until);
     }
 
@@ -183,7 +183,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// created or received.
     fn may_install_placeholder(&self) -> bool {
         let is_writing_snapshot = self.snapshot.is_some() || self.node.active_incoming_snapshot().is_some();
-        !is_writing_snapshot && !self.is_halted() && self.may_compact() && self.node.storage().has_space_for_snapshot(0)
+        !is_writing_snapshot
+            && !self.node.is_halted()
+            && self.may_compact()
+            && self.node.storage().has_space_for_snapshot(0)
     }
 
     /// Whether the installed snapshot and the log may be replaced. They must stay while a follower or a backup is
@@ -198,7 +201,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn may_begin_snapshot(&self) -> bool {
         // The state machine is *away* while a task on another thread has it. Its state may be changing then.
         let is_machine_free = !self.is_machine_away() && !self.is_dry_run_ready() && !self.is_database_in_backup();
-        self.has_new_state() && !self.is_halted() && self.snapshot.is_none() && is_machine_free
+        self.has_new_state() && !self.node.is_halted() && self.snapshot.is_none() && is_machine_free
     }
 
     /// Whether the state is newer than the installed snapshot, and may replace it.

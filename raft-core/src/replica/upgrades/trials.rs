@@ -54,7 +54,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.upgrades.trial.is_none() {
             let Some((payload, requests)) = self.own_writes.begin_trial() else { return };
             // Tick 0 makes the first copy due at once.
-            self.upgrades.trial = Some(Trial { token: self.members.next_token(), payload, requests, due: 0 });
+            self.upgrades.trial = Some(Trial { token: self.effects.next_token(), payload, requests, due: 0 });
         }
 
         // Messages may be lost, so the batch is repeated until the first response.
@@ -62,7 +62,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         trial.due = self.node.now().saturating_add(self.node.config().retry_ticks(trial.payload.len()).into());
         let content = Content::Trial(trial.token, trial.payload.clone());
         for to in receivers {
-            self.send_cluster_message(to, None, content.clone());
+            self.effects.send(to, content.clone());
         }
     }
 
@@ -70,7 +70,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(in crate::replica) fn respond_to_trial(&mut self, trial: &Message, token: Token, failed: Vec<usize>) {
         // A message for another server, or from this server's own id, gets no response.
         if trial.to == self.node.id() && trial.from != trial.to {
-            self.send_cluster_message(trial.from, None, Content::Tried(token, failed));
+            self.effects.send(trial.from, Content::Tried(token, failed));
         }
     }
 
@@ -85,7 +85,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A position has no request if that was cancelled.
         let refused: BTreeSet<_> = failed.iter().filter_map(|position| *trial.requests.get(*position)?).collect();
         let refusal = Refusal::InactiveVersion { version: self.facts.versions.newest };
-        self.own_writes.refuse_unsent(|request| refused.contains(&request), refusal, &mut self.replies);
+        self.own_writes.refuse_unsent(|request| refused.contains(&request), refusal, &mut self.effects.replies);
         self.own_writes.end_trial();
     }
 }

@@ -81,10 +81,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         let index = check.index;
         for id in members {
-            match self.upgrade_report(id) {
-                Some(_) => {}
-                None if id == self.node.id() => self.on_ask_whole_digest(id, index),
-                None => self.send_cluster_message(id, None, Content::AskWholeDigest(index)),
+            if self.upgrade_report(id).is_none() {
+                self.effects.send(id, Content::AskWholeDigest(index));
             }
         }
     }
@@ -112,7 +110,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns the last check, unless it has expired or is from an earlier term.
     fn current_upgrade_check(&self) -> Option<&UpgradeCheck> {
         let check = self.upgrades.upgrade_check.as_ref()?;
-        let is_current = check.term == self.node.current_term() && !self.is_older(check.last_asked, CHECK_TIMEOUTS);
+        let is_current =
+            check.term == self.node.current_term() && !self.node.is_older(check.last_asked, CHECK_TIMEOUTS);
         if is_current { Some(check) } else { None }
     }
 }

@@ -56,7 +56,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this server has halted in a migration, or is blocked by its panic. So an activation is committed.
     pub(in crate::replica) fn has_failed_to_migrate(&self) -> bool {
-        let has_halted = self.is_halted() && self.migrated_version() < self.active_version();
+        let has_halted = self.node.is_halted() && self.migrated_version() < self.active_version();
         has_halted || self.blocked_at().is_some_and(|step| step.call == MachineCall::Migrate)
     }
 
@@ -163,7 +163,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(in crate::replica) fn awaits_versions(&self) -> bool {
         let VersionReports { reports, leader_changed, .. } = &self.upgrades.versions;
         self.may_activate()
-            && self.node.now().saturating_sub(*leader_changed) < self.election_timeouts(1)
+            && self.node.now().saturating_sub(*leader_changed) < self.node.election_timeouts(1)
             && self.node.configuration().members().iter().any(|id| *id != self.node.id() && !reports.contains_key(id))
     }
 
@@ -179,15 +179,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Drops expired reports, and asks for new ones during an upgrade.
     pub(in crate::replica) fn tick_versions(&mut self) {
         let now = self.node.now();
-        let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
+        let lifetime = self.node.election_timeouts(REPORT_TIMEOUTS);
         self.upgrades.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         // Without a recent question, the request to add a server has ended. A later request restarts the wait.
         self.upgrades.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
         // heartbeat does.
-        let is_due = self.may_activate() && now.saturating_sub(1).is_multiple_of(self.election_timeouts(1));
-        if is_due || (self.awaits_versions() && self.is_heartbeat_due()) {
+        let is_due = self.may_activate() && now.saturating_sub(1).is_multiple_of(self.node.election_timeouts(1));
+        if is_due || (self.awaits_versions() && self.node.is_heartbeat_due()) {
             self.ask_for_versions();
         }
     }
@@ -195,7 +195,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn ask_for_versions(&mut self) {
         let id = self.node.id();
         for to in self.node.configuration().members().into_iter().filter(|to| *to != id) {
-            self.send_cluster_message(to, self.contact(id), Content::AskVersions);
+            self.effects.send_with_address(to, id, Content::AskVersions);
         }
     }
 
@@ -214,7 +214,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The leader comes first. If it lacks the version itself, the refusal names it and not a silent member.
         self.check_support(self.node.id(), version)?;
         self.node.configuration().members().into_iter().try_for_each(|id| self.check_support(id, version))?;
-        if !self.has_free_space() {
+        if !self.node.has_free_space() {
             return Err(Refusal::DiskFull);
         }
         self.check_equal_states(version)?;
@@ -233,7 +233,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(in crate::replica) fn activate(&mut self, version: u32) {
         let stamp = Stamp { version, activates: true, adopts_new_rules: true, ..self.stamp() };
         self.upgrades.versions.activation = self.node.log().last().index.next();
-        self.notice(Notice::Activating { version });
+        self.effects.notice(Notice::Activating { version });
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
     }
 
@@ -284,13 +284,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 asked.entry(id).or_insert(now..now).end = now;
             }
         }
-        self.send_cluster_message(id, self.contact(self.node.id()), Content::AskVersions);
+        self.effects.send_with_address(id, self.node.id(), Content::AskVersions);
     }
 
     /// Checks that the active version is certain. It is not while the log may have an activation that is not applied
     /// yet.
     fn check_no_activation(&self) -> Result<(), Refusal> {
-        let is_certain = !self.may_activate() || self.has_applied_as_leader(self.upgrades.versions.activation);
+        let is_certain = !self.may_activate() || self.node.has_applied_as_leader(self.upgrades.versions.activation);
         if is_certain { Ok(()) } else { Err(Refusal::ChangeInProgress) }
     }
 

@@ -52,7 +52,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// anyway, because it's too large or because this server refuses all writes.
     #[must_use]
     pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
-        let refuses_all = || self.is_halted() || self.blocked_at().is_some() || self.dispute().is_some();
+        let refuses_all = || self.node.is_halted() || self.blocked_at().is_some() || self.dispute().is_some();
         let is_too_large = bytes > self.limits.max_command_bytes;
         (self.fits(bytes, needs) && !self.should_hold_back(needs)) || is_too_large || refuses_all()
     }

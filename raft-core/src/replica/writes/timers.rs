@@ -111,7 +111,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             || self.lacks_initial_version()
             || (has_timer && self.clock.has_jumped_ahead(self.unix_time()));
         // These reasons come from the applied state. An entry that is not applied yet may already remove them.
-        needs_entry && self.has_applied_as_leader(self.clock.last_entry)
+        needs_entry && self.node.has_applied_as_leader(self.clock.last_entry)
     }
 
     /// Whether a timer is pending, and the state has not received the time of the current leader yet.
@@ -149,7 +149,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let entries = self.entries_without_progress().saturating_add(1);
         self.clock.overdue = self.overdue_timer().map(|timer| (timer, entries));
         if entries == ENTRIES_BEFORE_BACKOFF {
-            self.notice(Notice::TimerStaysDue);
+            self.effects.notice(Notice::TimerStaysDue);
         }
     }
 
@@ -174,11 +174,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let deadline = self.facts.next_deadline.filter(|deadline| *deadline <= now)?;
         let deadline = if deadline < now { Some(deadline) } else { None };
         Some(OverdueTimer { deadline, state_bytes: self.facts.usage.size })
-    }
-
-    /// Whether this server leads, and has applied the entry at `index` and all entries of earlier terms.
-    pub(crate) fn has_applied_as_leader(&self, index: LogIndex) -> bool {
-        self.node.as_leader().is_some_and(|leader| self.node.last_applied() >= index.max(leader.first_index))
     }
 }
 

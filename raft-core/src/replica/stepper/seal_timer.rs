@@ -1,4 +1,4 @@
-//! Decides when to *seal* the log: to record in the storage where its durable part ends. `Replica::tick` drives it.
+//! Decides when to *seal* the log: to record in the storage where its durable part ends.
 //!
 //! Damage at the end of the log looks like a write that a crash has interrupted. Later writes do not always show the
 //! difference, because one bad page can cover them too. A server therefore [seals](crate::Storage::seal) its log
@@ -12,7 +12,7 @@ use crate::types::{LogIndex, WriteId};
 
 /// Seals the storage some ticks after something has become durable or committed.
 #[derive(Debug, Default)]
-pub(crate) struct SealTimer {
+pub(super) struct SealTimer {
     /// The last durable write and the commit index at the last seal.
     sealed: (WriteId, LogIndex),
     /// Ticks since the first change after the last seal.
@@ -36,7 +36,7 @@ impl SealTimer {
 
     /// Advances the timer, and returns whether to seal the storage now. `state` is the last durable write and the
     /// commit index.
-    pub(crate) fn tick(&mut self, state: (WriteId, LogIndex), is_writing: bool) -> bool {
+    pub(super) fn tick(&mut self, state: (WriteId, LogIndex), is_writing: bool) -> bool {
         // Nothing has changed. The seal is still repeated, so that a damaged one is replaced (fault D15).
         if state == self.sealed {
             self.idle_ticks = self.idle_ticks.wrapping_add(1);

@@ -1,14 +1,15 @@
-//! Passes events to the [`Node`](crate::Node), and performs the actions that it returns.
+//! The router's answer to "what happens next?": it carries out the effects of the parts, performs the actions of the
+//! node, and orders the follow-ups of each event that concerns several parts.
 //!
 //! An action may cause another event: `Persist` may cause `WriteFailed`. Such events wait until all actions of the
-//! current step are performed. Every storage error, also that of a read, becomes `WriteFailed`, which halts the node.
-//! The remaining messages of the step are still safe to send, because the node releases a message only after its write
-//! is durable.
+//! current step are performed.
 
 use super::Replica;
+use super::effects::Outgoing;
+use super::stepper::StepObserver;
 use super::writes::{CATCH_UP_READ, CatchUp};
 use crate::replica::apply::machine_task::WaitingWork;
-use crate::replica::request::{Outcome, Reply, RequestId};
+use crate::replica::request::{Outcome, Reply};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -17,13 +18,6 @@ use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::notice::Notice;
 
-/// The functions of [`Replica::with_step_observer`].
-#[derive(Debug)]
-pub(super) struct StepObserver<S> {
-    before: fn(&mut S, &Event),
-    after: fn(&mut S, &[Action]),
-}
-
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Calls `before` with the event of each step of the node, and `after` with its actions, before they are performed.
     /// Both get the storage, so that they can relate a step to the writes. The simulator checks its invariants this
@@ -31,38 +25,56 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     #[doc(hidden)]
     pub fn with_step_observer(mut self, before: fn(&mut S, &Event), after: fn(&mut S, &[Action])) -> Self {
-        self.observer = Some(StepObserver { before, after });
+        self.stepper.observe(StepObserver { before, after });
         self
     }
 
-    /// Passes `event` to the node, after the events that are already queued, and performs all resulting actions.
-    pub(crate) fn handle(&mut self, event: Event) {
-        self.events.push_back(event);
+    /// Passes `event` to the node, after the effects that are already queued, and performs all resulting actions.
+    pub(super) fn handle(&mut self, event: Event) {
+        self.send_queued();
+        self.effects.tell_node(event);
         self.run();
+    }
+
+    /// Carries out the effects that a part has queued.
+    #[inline]
+    pub(super) fn settle(&mut self) {
+        self.send_queued();
+        if !self.effects.events.is_empty() {
+            self.run();
+        }
+    }
+
+    /// Sends the queued cluster messages. One for this server itself takes full effect before the next one leaves.
+    #[inline]
+    fn send_queued(&mut self) {
+        if self.effects.messages.is_empty() {
+            return;
+        }
+        for Outgoing { to, address_of, content } in core::mem::take(&mut self.effects.messages) {
+            if to == self.node.id() {
+                self.dispatch(to, self.node.incarnation(), self.facts.versions, &content);
+                self.settle();
+            } else {
+                self.send_cluster_message(to, address_of.and_then(|id| self.contact(id)), content);
+            }
+        }
     }
 
     /// Steps the node until no event is left, and then begins a snapshot if one is due.
     pub(crate) fn run(&mut self) {
         // A placeholder compacts the log of a state that is in a database. It is installed once no other event waits.
-        while let Some(event) = self.events.pop_front().or_else(|| self.take_placeholder()) {
+        while let Some(event) = self.effects.events.pop_front().or_else(|| self.take_placeholder()) {
             // This must precede the step, while the node still has the description of the snapshot.
             if let Event::Restored(_) = event {
                 self.adopt_restored_snapshot();
             }
 
-            // `perform` borrows all of `self`, so the buffer is moved out for this step.
-            let mut actions = core::mem::take(&mut self.actions);
-            if let Some(observer) = &self.observer {
-                (observer.before)(self.node.storage_mut(), &event);
-            }
-            self.node.step_into(event, &mut actions);
-            if let Some(observer) = &self.observer {
-                (observer.after)(self.node.storage_mut(), &actions);
-            }
+            let mut actions = self.stepper.step(&mut self.node, event);
             for action in actions.drain(..) {
                 self.perform(action);
             }
-            self.actions = actions;
+            self.stepper.reuse(actions);
         }
 
         if self.is_snapshot_requested || (self.is_snapshot_due() && self.request_snapshot_permit()) {
@@ -74,7 +86,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn adopt_restored_snapshot(&mut self) {
         let Some(snapshot) = self.node.incoming_snapshot() else { return };
         self.apply_state.clone_from(&snapshot.meta.apply_state);
-        self.own_writes.restored(&self.apply_state.origins, &mut self.replies);
+        self.own_writes.restored(&self.apply_state.origins, &mut self.effects.replies);
 
         // The interval until the next snapshot begins here, at the same entry as that of the leader.
         self.compaction.applied_bytes = 0;
@@ -92,26 +104,25 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match action {
             Action::Send(message) => self.send(message),
             Action::Persist(write) => {
-                self.begun = write.id;
                 self.panics.record_write(&write.op);
                 self.record_dates(&write.op);
-                if let Err(error) = self.node.storage_mut().write(write) {
-                    self.events.push_back(Event::WriteFailed(error));
-                }
+                self.stepper.begin_write(self.node.storage_mut(), write, &mut self.effects);
             }
             // After a restart, a database may already contain some of these entries, or all of them.
             Action::Apply { first, last } => match self.skip_stored(first, last) {
                 Ok(Some(first)) => self.waiting_work.push_back(WaitingWork::Apply { first, last }),
-                Ok(None) => self.events.push_back(Event::Applied(last)),
-                // The node must halt before it handles any other event.
-                Err(fault) => self.events.push_front(fault.into()),
+                Ok(None) => self.effects.tell_node(Event::Applied(last)),
+                Err(fault) => self.effects.halt_node(fault),
             },
             Action::Restore(meta) => {
-                self.notice(Notice::SnapshotReceived { index: meta.last_included_index });
+                self.effects.notice(Notice::SnapshotReceived { index: meta.last_included_index });
                 self.restored_bytes = 0;
                 self.waiting_work.push_back(WaitingWork::Restore(meta));
             }
-            Action::Halt(fault) => self.notice(Notice::Halted(fault)),
+            Action::Halt(fault) => {
+                self.after_halt();
+                self.effects.notice(Notice::Halted(fault));
+            }
             // This read has no caller: it shows whether this follower may forward its writes (`writes.rs`).
             Action::ReadReady { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Done,
             Action::ReadFailed { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Failed,
@@ -126,57 +137,51 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // alarm. `tick_removal` reports a real loss.
             Action::Notice(Notice::DiskReplaced { id }) if id == self.node.id() => {}
             Action::Notice(notice) => {
-                match notice {
-                    Notice::SnapshotInstalled { .. } => self.end_snapshot(false),
-                    Notice::SnapshotRefused(_) | Notice::SnapshotDiscarded(_) => self.end_snapshot(true),
-                    _ => {}
-                }
-                self.notice(notice);
+                self.follow_node(&notice);
+                self.effects.notice(notice);
             }
         }
     }
 
-    /// Queues a notice for the operator, and reacts to those that concern the replica. After a halt, for example, all
-    /// waiting requests get their reply.
-    pub(crate) fn notice(&mut self, notice: Notice) {
-        /// Bounds the memory if the caller takes no notices. The oldest one is dropped.
-        const NOTICES_MAX: usize = 100;
-
-        match &notice {
+    /// Runs the follow-ups of a change that the node reports.
+    fn follow_node(&mut self, change: &Notice) {
+        match change {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
             Notice::MembershipChanged(members) => self.on_membership_changed(members),
             Notice::ClusterFounded => self.on_founded(),
-            Notice::Halted(_) => {
+            Notice::SnapshotInstalled { .. } => self.end_snapshot(false),
+            Notice::SnapshotRefused(refusal) => {
                 self.end_snapshot(true);
-                self.transport.discard_data();
-                self.own_writes.halt(&mut self.replies);
-                self.release_held_reads();
-                // This also covers the reads that were just released: the state of a halted server may be wrong.
-                self.revoke_reads(Refusal::Halted);
-                self.abort_cluster_requests();
-                self.end_dry_runs(|_| true);
-                self.backups.waiting.clear();
-                self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));
+                // Neither is a failure: the callers wait for the snapshot that exists or is in progress.
+                if !matches!(refusal, Refusal::SnapshotInProgress | Refusal::Unchanged) {
+                    self.callers.fail_snapshots(&Outcome::Refused(*refusal));
+                }
             }
-            // Neither is a failure: the callers wait for the snapshot that exists or is in progress.
-            Notice::SnapshotRefused(Refusal::SnapshotInProgress | Refusal::Unchanged) => {}
-            Notice::SnapshotRefused(refusal) => self.callers.fail_snapshots(&Outcome::Refused(*refusal)),
-            Notice::SnapshotDiscarded(reason) => self.callers.fail_snapshots(&Outcome::Discarded(reason.clone())),
+            Notice::SnapshotDiscarded(reason) => {
+                self.end_snapshot(true);
+                self.callers.fail_snapshots(&Outcome::Discarded(reason.clone()));
+            }
             _ => {}
         }
-
-        if self.notices.len() >= NOTICES_MAX {
-            self.notices.pop_front();
-        }
-        self.notices.push_back(notice);
+        self.send_queued();
     }
 
-    pub(crate) fn reply(&mut self, request: RequestId, outcome: Outcome) {
-        self.replies.push_back(Reply { request, outcome });
+    /// Gives each waiting request its reply, and ends all work.
+    fn after_halt(&mut self) {
+        self.end_snapshot(true);
+        self.transport.discard_data();
+        self.own_writes.halt(&mut self.effects.replies);
+        self.release_held_reads();
+        // This also covers the reads that were just released: the state of a halted server may be wrong.
+        self.revoke_reads(Refusal::Halted);
+        self.abort_cluster_requests();
+        self.end_dry_runs(|_| true);
+        self.backups.waiting.clear();
+        self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));
     }
 
     /// The replies that have not become outputs yet.
     pub(crate) fn untaken_replies(&mut self) -> impl Iterator<Item = &mut Reply> {
-        self.replies.iter_mut().chain(&mut self.callers.answers)
+        self.effects.replies.iter_mut().chain(&mut self.callers.answers)
     }
 }
