@@ -98,7 +98,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a request with this deadline would end now. Use it for the writes that wait for [room](Self::has_room).
     #[must_use]
     pub fn is_overdue(&self, deadline: Deadline) -> bool {
-        deadline.has_passed(self.uptime, self.time_without_progress(), self.node.leader().is_some())
+        deadline.has_passed(self.clocks.uptime(), self.time_without_progress(), self.node.leader().is_some())
     }
 
     pub(super) fn begin_request(&mut self, id: RequestId, deadline: Deadline, operation: Operation<'_>) {
@@ -154,7 +154,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.callers.is_empty() {
             return;
         }
-        let (now, stalled, has_leader) = (self.uptime, self.time_without_progress(), self.node.leader().is_some());
+        let (now, stalled, has_leader) =
+            (self.clocks.uptime(), self.time_without_progress(), self.node.leader().is_some());
         let is_over = |caller: &Caller| caller.deadline.has_passed(now, stalled, has_leader) || is_cancelled(caller.id);
 
         // The modules know how far a write or a change has got.
@@ -229,11 +230,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) const fn record_progress(&mut self) {
-        self.callers.last_progress = Some(self.uptime);
+        self.callers.last_progress = Some(self.clocks.uptime());
     }
 
     pub(super) fn time_without_progress(&self) -> Duration {
-        self.uptime.saturating_sub(self.callers.last_progress.unwrap_or(self.uptime))
+        self.clocks.uptime().saturating_sub(self.callers.last_progress.unwrap_or(self.clocks.uptime()))
     }
 
     fn answer_all(&mut self) {

@@ -1,10 +1,4 @@
 //! The inputs of a replica, and the clocks that come with each of them.
-//!
-//! Normally, a server skips the ticks that it has missed while its process was paused. It then reads the waiting
-//! heartbeats first, and starts no needless election (fault P1).
-//!
-//! With [leader leases](crate::config::LeaderLease), a pause must count, or the leader would answer reads after its
-//! lease has ended (fault R4). So the replica derives its ticks from the uptime, before it handles any input.
 
 use core::time::Duration;
 
@@ -109,17 +103,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Records the uptime. With leader leases, it also runs the ticks that are due.
     pub(super) fn set_uptime(&mut self, uptime: Duration) {
-        self.uptime = uptime;
-        if self.node.config().lease.is_none() {
-            return;
-        }
-        let tick = self.node.config().tick;
-        let last = self.last_lease_tick.get_or_insert(uptime);
-        let due = uptime.saturating_sub(*last).as_nanos().checked_div(tick.as_nanos()).unwrap_or(0);
-        let due = u32::try_from(due).unwrap_or(u32::MAX);
-        *last = last.saturating_add(tick.saturating_mul(due));
-        // Every lease has expired after two election timeouts, so a longer pause needs no further work.
-        for _ in 0..self.node.election_timeouts(2).min(due.into()) {
+        for _ in 0..self.clocks.set_uptime(self.node.config(), uptime) {
             self.tick();
         }
     }

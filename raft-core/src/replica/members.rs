@@ -52,7 +52,6 @@ use crate::types::version::Versions;
 use crate::types::{LineageId, NodeId, Term};
 
 mod addresses;
-mod clocks;
 mod leader;
 mod origin;
 mod own;
@@ -63,7 +62,6 @@ mod removal;
 mod stop_check;
 
 use addresses::Addresses;
-use clocks::VoterClocks;
 use origin::{Next, OpenRequest, Owner};
 use own::records_own_disk;
 use preferred::Preference;
@@ -81,7 +79,6 @@ pub(super) struct Members {
     /// The tick at which each member has last reported its health. A report shows a link that works both ways.
     reached_at: BTreeMap<NodeId, u64>,
     addresses: Addresses,
-    clocks: VoterClocks,
     /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
     deferred: Option<(Term, MembershipChange)>,
     /// The number of changes that this server has begun as a leader. It is a part of the leader's version.
@@ -104,7 +101,6 @@ impl Members {
             stop_checks: Vec::new(),
             reached_at: BTreeMap::new(),
             addresses: Addresses::new(node),
-            clocks: VoterClocks::new(node),
             deferred: None,
             changes: 0,
             preference: Preference::default(),
@@ -189,7 +185,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return None;
         }
         if message.compares_clocks() {
-            self.on_clock_message(&message);
+            self.clocks.receive(&self.node, &message);
             return None;
         }
         if let Body::Cluster(_) = message.body {

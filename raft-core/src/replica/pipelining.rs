@@ -42,14 +42,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let Pipelining { next_read_at, next_batch_at, .. } = self.pipelining;
         let read = if self.node.may_pipeline_reads() { Some(next_read_at) } else { None };
         let batch = if self.may_forward(true) { Some(next_batch_at) } else { None };
-        read.into_iter().chain(batch).min().map(|at| at.saturating_sub(self.time))
+        read.into_iter().chain(batch).min().map(|at| at.saturating_sub(self.clocks.monotonic()))
     }
 
     /// Begins a further round or request for the waiting reads, if it is time for one.
     pub(super) fn pipeline_reads(&mut self) {
         // The node may have begun one by itself since the last poll.
         self.record_newest_read();
-        if self.time >= self.pipelining.next_read_at && self.node.may_pipeline_reads() {
+        if self.clocks.monotonic() >= self.pipelining.next_read_at && self.node.may_pipeline_reads() {
             self.handle(Event::PipelineReads);
             self.record_newest_read();
         }
@@ -59,17 +59,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let newest = self.node.newest_read_in_flight();
         if newest != self.pipelining.newest_read {
             self.pipelining.newest_read = newest;
-            self.pipelining.next_read_at = self.time.saturating_add(INTERVAL);
+            self.pipelining.next_read_at = self.clocks.monotonic().saturating_add(INTERVAL);
         }
     }
 
     /// Whether a batch that could still grow may follow those in flight.
     pub(super) fn is_time_for_batch(&self) -> bool {
-        self.time >= self.pipelining.next_batch_at
+        self.clocks.monotonic() >= self.pipelining.next_batch_at
     }
 
     pub(super) const fn record_forwarded_batch(&mut self) {
-        self.pipelining.next_batch_at = self.time.saturating_add(INTERVAL);
+        self.pipelining.next_batch_at = self.clocks.monotonic().saturating_add(INTERVAL);
     }
 }
 

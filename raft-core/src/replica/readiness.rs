@@ -149,8 +149,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins, continues or ends a lag check, and decides whether this server has caught up.
     pub(super) fn tick_readiness(&mut self) {
         // A process that was paused has missed its ticks, so only the clock shows how old its state is.
-        let pause = self.time.saturating_sub(self.lag.ticked_at);
-        self.lag.ticked_at = self.time;
+        let pause = self.clocks.monotonic().saturating_sub(self.lag.ticked_at);
+        self.lag.ticked_at = self.clocks.monotonic();
         if !self.may_be_ready() || pause > LAG_MAX.time {
             return self.lag.reset();
         }
@@ -186,7 +186,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns a new lag check, or `None` if it is too early. A server that has caught up begins only one lag check per
     /// election timeout, because each costs a request to the leader.
     fn begin_lag_check(&self) -> Option<LagCheck> {
-        let began = Moment { tick: self.node.now(), time: self.time };
+        let began = Moment { tick: self.node.now(), time: self.clocks.monotonic() };
         if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.node.election_timeouts(1)) {
             return None;
         }
@@ -216,7 +216,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether more than `span` has passed, both by the clock and in ticks.
     fn has_passed(&self, span: Span, since: Moment) -> bool {
-        self.time.saturating_sub(since.time) > span.time
+        self.clocks.monotonic().saturating_sub(since.time) > span.time
             && self.node.now().saturating_sub(since.tick) > self.node.election_timeouts(span.election_timeouts)
     }
 }

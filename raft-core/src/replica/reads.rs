@@ -90,7 +90,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a timer is pending, and the entry with the time of the leader can still arrive. A server with a full
     /// disk cannot store that entry, and a halted one does not apply it.
     fn must_hold_reads(&self) -> bool {
-        self.has_time_of_earlier_term() && self.node.has_free_space() && !self.node.is_halted()
+        super::views::timers(&self.apply_state, &self.facts, &self.node).has_time_of_earlier_term
+            && self.node.has_free_space()
+            && !self.node.is_halted()
     }
 
     /// Replies to a read with `outcome`, or with a refusal if a dispute has begun while the read was waiting.

@@ -105,7 +105,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::Send(message) => self.send(message),
             Action::Persist(write) => {
                 self.panics.record_write(&write.op);
-                self.record_dates(&write.op);
+                self.clocks.record_write(&write.op);
                 self.stepper.begin_write(self.node.storage_mut(), write, &mut self.effects);
             }
             // After a restart, a database may already contain some of these entries, or all of them.

@@ -14,6 +14,7 @@ use super::apply::panics::Panics;
 use super::apply::stall::TaskTimer;
 use super::apply::{database, decoding};
 use super::callers::Callers;
+use super::clocks::Clocks;
 use super::disk::growth::Growth;
 use super::effects::Effects;
 use super::members::{self, Members};
@@ -29,7 +30,6 @@ use super::writes::CatchUp;
 use super::writes::forwarded::ForwardedWrites;
 use super::writes::open_batch::OpenBatch;
 use super::writes::own::OwnWrites;
-use super::writes::timers::LeaderClock;
 use super::{ApplyState, Clients, Limits, Replica, StateAccess};
 use crate::node::Node;
 use crate::traits::state_machine::{CheckCommand, StateMachine};
@@ -142,16 +142,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             comparisons: Comparisons::default(),
             stored: Default::default(),
             apply_state: ApplyState::new(),
-            time: Duration::ZERO,
-            uptime: Duration::ZERO,
-            last_lease_tick: None,
             next_task_at: Duration::ZERO,
             clients: Clients { are_watching: true, ..Clients::default() },
             callers: Callers::default(),
             batch: OpenBatch::default(),
             activity: Activity::new(node.config()),
             stop: Stop::default(),
-            clock: LeaderClock::default(),
+            clocks: Clocks::new(&node),
             compaction,
             members: Members::new(&node),
             upgrades: Upgrades::default(),

@@ -68,7 +68,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn continue_stop(&mut self) {
         let Stop { step: Some(step), unannounced: None, since, skips_digest, .. } = self.stop else { return };
         self.stop.is_new = false;
-        let waited = self.uptime.saturating_sub(since);
+        let waited = self.clocks.uptime().saturating_sub(since);
         let (has_ended, next) = match step {
             StopStep::Connections => (!self.clients.are_connected || waited > self.wait_max(), StopStep::Requests),
             StopStep::Requests => {
@@ -92,7 +92,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn begin_step(&mut self, step: StopStep) {
-        self.stop = Stop { step: Some(step), unannounced: Some(step), is_new: true, since: self.uptime, ..self.stop };
+        self.stop =
+            Stop { step: Some(step), unannounced: Some(step), is_new: true, since: self.clocks.uptime(), ..self.stop };
         match step {
             StopStep::Connections | StopStep::Requests | StopStep::Disk => {}
             StopStep::Digest => self.request_digest_entry(),

@@ -49,7 +49,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.is_machine_task_due()
             && let Some(task) = self.take_task()
         {
-            self.next_task_at = self.uptime.saturating_add(INTERVAL);
+            self.next_task_at = self.clocks.uptime().saturating_add(INTERVAL);
             return Some(Task::Machine(task));
         }
         let task = self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())?;
@@ -73,7 +73,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// A task costs two context switches. So while nobody waits for the committed entries, they accumulate for a moment.
     fn is_machine_task_due(&self) -> bool {
-        self.uptime >= self.next_task_at
+        self.clocks.uptime() >= self.next_task_at
             || !self.callers.is_empty()
             || self.clients.have_queued_writes
             || self.node.is_watched()

@@ -55,7 +55,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.addresses.invalidate_peers();
         self.members.was_member |= records_own_disk(members, &self.node);
         self.keep_contacts_of_departing();
-        self.renew_clocks();
+        self.clocks.on_membership_changed();
     }
 
     /// Reports a lost disk once, and asks the leader whether this server is still a member if that check is due.

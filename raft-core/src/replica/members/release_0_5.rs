@@ -52,7 +52,7 @@ impl<S: Storage> Node<S> {
 
 impl Message {
     /// Whether the sender waits for an `AskClock` before it asks for the receiver's clock.
-    pub(super) const fn opens_clock_exchange(&self) -> bool {
+    pub(crate) const fn opens_clock_exchange(&self) -> bool {
         let Body::Cluster(message) = &self.body else { return false };
         matches!(message.content, Content::AskVersions) && self.settings == OPENING_MARK
     }

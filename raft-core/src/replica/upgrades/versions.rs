@@ -102,12 +102,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         version.max(own.oldest)
     }
 
-    /// Whether a configured [initial version](crate::Config::initial_version) is not in the log yet. The leader does
-    /// not wait for a command to put it there, because a later start may lack the setting.
-    pub(in crate::replica) fn lacks_initial_version(&self) -> bool {
-        self.apply_state.version() == 0 && self.node.config().initial_version.is_some()
-    }
-
     /// Returns the newer version that this release could activate, and the members that block it, for the status.
     pub(in crate::replica) fn pending_upgrade(&self) -> Option<PendingUpgrade> {
         let version = self.facts.versions.newest;
@@ -220,7 +214,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.check_equal_states(version)?;
 
         // The entry has a date. This refusal makes the origin ask again.
-        if self.awaits_second_clock() {
+        if self.clocks.awaits_second_clock(&self.node) {
             return Err(Refusal::NoCommitInTerm);
         }
 

@@ -89,9 +89,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let counts = self.own_writes.counts();
         if let Some(timed) = self.own_writes.congestion.take_committed(counts) {
             let bounds = self.window_bounds();
-            self.own_writes.congestion.adjust(timed, self.time, counts, bounds);
+            self.own_writes.congestion.adjust(timed, self.clocks.monotonic(), counts, bounds);
         }
-        self.own_writes.congestion.time_new_commands(counts, self.time);
+        self.own_writes.congestion.time_new_commands(counts, self.clocks.monotonic());
     }
 
     fn window_bounds(&self) -> WindowBounds {

@@ -4,14 +4,14 @@
 //! *stamp* with its time on each batch, which advances the [log time](crate::machine::LogTime). Timers are state of the
 //! state machine, and fire when an entry advances that time to their deadline. So they survive a failover and a
 //! restart, and fire once. The leader only has to make sure that there is such an entry: if no client writes,
-//! `writes.rs` appends an empty batch when `is_timer_due`.
+//! it appends an empty batch when `is_timer_due`.
 //!
 //! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries
 //! before its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
 //!
 //! While the leader's entries are overdue, only a part of the time counts (`overdue.rs`).
 //!
-//! A stamp also has the date, by the median of the voters' wall clocks (`members/clocks.rs`). A state machine may
+//! A stamp also has the date, by the median of the voters' wall clocks (`voters.rs`). A state machine may
 //! derive a deadline from a date, which can pass while log time stands still. So there is also an entry after an
 //! election, and after the date has jumped ahead (fault K4).
 //!
@@ -20,11 +20,12 @@
 
 use core::time::Duration;
 
+use super::Timers;
 use super::overdue::OverdueEntries;
-use crate::replica::Replica;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::LogIndex;
 use crate::types::action::RoleName;
 use crate::types::entry::batch::Stamp;
@@ -32,20 +33,20 @@ use crate::types::notice::Notice;
 
 /// The time of a leader, and what it has last written to the log. It restarts with each change of the leader.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderClock {
+pub(super) struct LeaderClock {
     /// The first monotonic time since this server was elected.
-    pub(crate) elected_at: Option<Duration>,
+    elected_at: Option<Duration>,
     /// The monotonic time that has passed since `elected_at`.
     since_election: Duration,
     /// The part of `since_election` that the stamps leave out, because entries were overdue.
     discounted: Duration,
     overdue_entries: OverdueEntries,
     /// The last entry that this leader has stamped.
-    pub(crate) last_entry: LogIndex,
+    last_entry: LogIndex,
     /// The date of the election, by the wall clock at that entry. It changes only if that clock is adjusted.
     election_date: Duration,
     /// Whether a tick has passed since `last_entry` was appended. Timers cause at most one entry per tick.
-    pub(crate) has_ticked: bool,
+    has_ticked: bool,
     /// The timer that stays due, and the number of entries that were appended for it in this state.
     overdue: Option<(OverdueTimer, u32)>,
 }
@@ -58,9 +59,19 @@ struct OverdueTimer {
     state_bytes: Option<u64>,
 }
 
+impl Timers<'_> {
+    /// Describes the next timer, if it is still pending although the log time has reached its deadline.
+    fn overdue(self) -> Option<OverdueTimer> {
+        let now = self.state.now();
+        let deadline = self.next_deadline.filter(|deadline| *deadline <= now)?;
+        let deadline = if deadline < now { Some(deadline) } else { None };
+        Some(OverdueTimer { deadline, state_bytes: self.state_bytes })
+    }
+}
+
 impl LeaderClock {
     /// Records that the entry at `index` has the current time, and the date `unix`.
-    pub(crate) const fn record_entry(&mut self, index: LogIndex, unix: Duration) {
+    pub(super) const fn record_entry(&mut self, index: LogIndex, unix: Duration) {
         self.last_entry = index;
         self.election_date = unix.saturating_sub(self.since_election);
         self.has_ticked = false;
@@ -72,66 +83,59 @@ impl LeaderClock {
         let election_date = unix.saturating_sub(self.since_election);
         election_date.saturating_sub(self.election_date) > INTERVAL_MIN
     }
-}
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Sets the clocks, from which a leader computes the [log time](crate::machine::LogTime).
-    pub(in crate::replica) fn set_time(&mut self, monotonic: Duration, unix: Duration) {
-        self.time = monotonic;
-        if self.node.role() == RoleName::Leader {
-            let elected_at = *self.clock.elected_at.get_or_insert(monotonic);
-            let since_election = monotonic.saturating_sub(elected_at);
-            let log = self.node.log();
-            let discount = self.clock.overdue_entries.update(self.uptime, log.last().index, log.commit_index());
-            // The uptime also counts while the machine is suspended, but the stamps must not go back.
-            self.clock.discounted += discount.min(since_election.saturating_sub(self.clock.since_election));
-            self.clock.since_election = since_election;
-        }
-        self.set_wall_clock(unix);
+    pub(super) fn set_time(&mut self, node: &Node<impl Storage>, monotonic: Duration, uptime: Duration) {
+        let elected_at = *self.elected_at.get_or_insert(monotonic);
+        let since_election = monotonic.saturating_sub(elected_at);
+        let discount = self.overdue_entries.update(uptime, node.log().last().index, node.commit_index());
+        // The uptime also counts while the machine is suspended, but the stamps must not go back.
+        self.discounted += discount.min(since_election.saturating_sub(self.since_election));
+        self.since_election = since_election;
     }
 
-    /// The stamp for the batches that this leader appends now.
-    pub(crate) fn stamp(&self) -> Stamp {
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        let since_election = nanos(self.clock.since_election.saturating_sub(self.clock.discounted));
-        let unix = nanos(self.unix_time());
-        let adopts_new_rules = self.apply_state.version() == 0;
-        Stamp { since_election, unix, version: self.version_for_stamp(), adopts_new_rules, ..Stamp::default() }
+    pub(super) const fn tick(&mut self) {
+        self.has_ticked = true;
+    }
+
+    /// Returns a stamp with only the log time of this leader.
+    pub(super) fn stamp(&self) -> Stamp {
+        Stamp { since_election: nanos(self.since_election.saturating_sub(self.discounted)), ..Stamp::default() }
     }
 
     /// Whether this leader must append an entry, even without commands.
-    pub(crate) fn is_timer_due(&self) -> bool {
-        if !self.clock.has_ticked {
+    pub(super) fn is_timer_due(
+        &self,
+        node: &Node<impl Storage>,
+        timers: Timers<'_>,
+        unix: impl Fn() -> Duration,
+    ) -> bool {
+        if !self.has_ticked {
             return false;
         }
 
-        let has_timer = self.facts.next_deadline.is_some();
-        let needs_entry = self.timer_lag().is_some()
-            || self.has_time_of_earlier_term()
-            || self.lacks_initial_version()
-            || (has_timer && self.clock.has_jumped_ahead(self.unix_time()));
+        // A configured initial version doesn't wait for a command, because a later start may lack the setting.
+        let lacks_initial_version = timers.state.version() == 0 && node.config().initial_version.is_some();
+        let needs_entry = self.timer_lag(node, timers).is_some()
+            || timers.has_time_of_earlier_term
+            || lacks_initial_version
+            || (timers.next_deadline.is_some() && self.has_jumped_ahead(unix()));
         // These reasons come from the applied state. An entry that is not applied yet may already remove them.
-        needs_entry && self.node.has_applied_as_leader(self.clock.last_entry)
-    }
-
-    /// Whether a timer is pending, and the state has not received the time of the current leader yet.
-    pub(crate) fn has_time_of_earlier_term(&self) -> bool {
-        self.facts.next_deadline.is_some() && self.facts.time_term < self.node.current_term()
+        needs_entry && node.has_applied_as_leader(self.last_entry)
     }
 
     /// Returns how far the log time is behind the clock of this leader, if a timer needs a new entry. Returns `None` if
     /// none does, or if this server does not lead.
-    #[must_use]
-    pub fn timer_lag(&self) -> Option<Duration> {
+    pub(super) fn timer_lag(&self, node: &Node<impl Storage>, timers: Timers<'_>) -> Option<Duration> {
         // After a panic in a timer, an operator may have suspended all timers. No entry would fire them.
-        if self.apply_state.skipped.are_timers_suspended || self.node.role() != RoleName::Leader {
+        if timers.state.skipped.are_timers_suspended || node.role() != RoleName::Leader {
             return None;
         }
-        let deadline = self.facts.next_deadline?;
-        let log_time = self.apply_state.now();
+        let deadline = timers.next_deadline?;
+        let log_time = timers.state.now();
 
         // The entry that fires the timer. If several entries have left it due without progress, the next one waits.
-        let fire_at = match self.entries_without_progress().checked_sub(ENTRIES_BEFORE_BACKOFF) {
+        let fire_at = match self.entries_without_progress(timers).checked_sub(ENTRIES_BEFORE_BACKOFF) {
             None => deadline,
             Some(excess) => log_time.saturating_add(BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(excess))),
         };
@@ -139,42 +143,39 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let interval = (deadline.saturating_sub(log_time) / INTERVAL_DIVISOR).max(INTERVAL_MIN);
         let record_at = log_time.saturating_add(interval);
 
-        let now = self.apply_state.time_of(self.node.current_term(), &self.stamp());
+        let now = timers.state.time_of(node.current_term(), &self.stamp());
         if now >= fire_at.min(record_at) { Some(now.saturating_sub(log_time)) } else { None }
     }
 
     /// Counts an entry for a timer that stays due, and warns when the backoff begins. Call this before the leader
     /// appends an entry without commands.
-    pub(crate) fn count_timer_entry(&mut self) {
-        let entries = self.entries_without_progress().saturating_add(1);
-        self.clock.overdue = self.overdue_timer().map(|timer| (timer, entries));
+    pub(super) fn count_timer_entry(&mut self, timers: Timers<'_>, effects: &mut Effects) {
+        let entries = self.entries_without_progress(timers).saturating_add(1);
+        self.overdue = timers.overdue().map(|timer| (timer, entries));
         if entries == ENTRIES_BEFORE_BACKOFF {
-            self.effects.notice(Notice::TimerStaysDue);
+            effects.notice(Notice::TimerStaysDue);
         }
     }
 
     /// Ends the backoff once no timer is due. Otherwise a later timer with the same deadline would inherit it.
-    pub(crate) fn check_overdue_timer(&mut self) {
-        if self.clock.overdue.is_some() && self.overdue_timer().is_none() {
-            self.clock.overdue = None;
+    pub(super) fn check_overdue_timer(&mut self, timers: Timers<'_>) {
+        if self.overdue.is_some() && timers.overdue().is_none() {
+            self.overdue = None;
         }
     }
 
     /// The number of entries in a row that have left the due timer and the size of the state unchanged.
-    fn entries_without_progress(&self) -> u32 {
-        match self.clock.overdue {
-            Some((timer, entries)) if Some(timer) == self.overdue_timer() => entries,
+    fn entries_without_progress(&self, timers: Timers<'_>) -> u32 {
+        match self.overdue {
+            Some((timer, entries)) if Some(timer) == timers.overdue() => entries,
             _ => 0,
         }
     }
+}
 
-    /// Describes the next timer, if it is still pending although the log time has reached its deadline.
-    fn overdue_timer(&self) -> Option<OverdueTimer> {
-        let now = self.apply_state.now();
-        let deadline = self.facts.next_deadline.filter(|deadline| *deadline <= now)?;
-        let deadline = if deadline < now { Some(deadline) } else { None };
-        Some(OverdueTimer { deadline, state_bytes: self.facts.usage.size })
-    }
+/// Converts a time to the form that it has in a stamp.
+pub(super) fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// The shortest time between two entries that only record the time. Each costs a disk write on every server, and a

@@ -1,4 +1,4 @@
-//! The last date in this server's log, which decides between two clocks that disagree (`clocks.rs`).
+//! The last date in this server's log, which decides between two clocks that disagree (`voters.rs`).
 //!
 //! Time doesn't go back, so a clock that shows an earlier date is wrong. The entry need not be committed or applied:
 //! its leader's date was right in any case, and a new leader stamps entries before it has applied the earlier ones.
