@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use super::request::{Deadline, Operation, RequestId};
+use super::request::{Outcome, Reply};
 use super::stop::StopKind;
 use super::{Replica, Task};
 use crate::traits::state_machine::StateMachine;
@@ -123,5 +124,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.handle(Event::SetWatched(clients.are_watching));
         }
         self.clients = clients;
+    }
+
+    /// Begins the confirmation of a read.
+    pub(super) fn read(&mut self, request: RequestId) {
+        // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong.
+        let refusal = self.check_not_blocked().err().or(self.freshness().refusal);
+        if let Some(refusal) = refusal.or_else(|| self.reads.begin(request, &mut self.effects).err()) {
+            self.end_read(Some(Reply { request, outcome: Outcome::Refused(refusal) }));
+        }
+        self.settle();
     }
 }

@@ -10,66 +10,24 @@
 
 use core::time::Duration;
 
-use super::Replica;
-use super::writes::open_batch::PAUSE;
-use crate::traits::state_machine::StateMachine;
-use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
-use crate::types::event::Event;
-
-/// The monotonic times from which the next round, request or batch may begin.
+/// The pace of one kind of message. All times are monotonic.
 #[derive(Debug, Default)]
-pub(super) struct Pipelining {
-    /// The number of the newest round or request in flight, as of the last poll.
-    newest_read: Option<u64>,
-    next_read_at: Duration,
-    next_batch_at: Duration,
+pub(super) struct Pipeline {
+    next_at: Duration,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// How long the caller may wait after a [`poll`](Self::poll) before the next one. `None` if only an input needs one.
-    ///
-    /// It's zero or a few microseconds while a batch waits for more commands, large commands are left or a stop advances,
-    /// and at most a millisecond if calls wait to share a message.
-    #[must_use]
-    pub fn next_poll(&self) -> Option<Duration> {
-        if self.batch.needs_pause() {
-            return Some(PAUSE);
-        }
-        if self.batch.is_open() || self.stop.is_new || (self.has_backlog && self.due_bytes() > 0) {
-            return Some(Duration::ZERO);
-        }
-        let Pipelining { next_read_at, next_batch_at, .. } = self.pipelining;
-        let read = if self.node.may_pipeline_reads() { Some(next_read_at) } else { None };
-        let batch = if self.may_forward(true) { Some(next_batch_at) } else { None };
-        read.into_iter().chain(batch).min().map(|at| at.saturating_sub(self.clocks.monotonic()))
+impl Pipeline {
+    /// The time from which the next one may begin.
+    pub(super) const fn next_at(&self) -> Duration {
+        self.next_at
     }
 
-    /// Begins a further round or request for the waiting reads, if it is time for one.
-    pub(super) fn pipeline_reads(&mut self) {
-        // The node may have begun one by itself since the last poll.
-        self.record_newest_read();
-        if self.clocks.monotonic() >= self.pipelining.next_read_at && self.node.may_pipeline_reads() {
-            self.handle(Event::PipelineReads);
-            self.record_newest_read();
-        }
+    pub(super) fn is_due(&self, time: Duration) -> bool {
+        time >= self.next_at
     }
 
-    fn record_newest_read(&mut self) {
-        let newest = self.node.newest_read_in_flight();
-        if newest != self.pipelining.newest_read {
-            self.pipelining.newest_read = newest;
-            self.pipelining.next_read_at = self.clocks.monotonic().saturating_add(INTERVAL);
-        }
-    }
-
-    /// Whether a batch that could still grow may follow those in flight.
-    pub(super) fn is_time_for_batch(&self) -> bool {
-        self.clocks.monotonic() >= self.pipelining.next_batch_at
-    }
-
-    pub(super) const fn record_forwarded_batch(&mut self) {
-        self.pipelining.next_batch_at = self.clocks.monotonic().saturating_add(INTERVAL);
+    pub(super) const fn record_start(&mut self, time: Duration) {
+        self.next_at = time.saturating_add(INTERVAL);
     }
 }
 

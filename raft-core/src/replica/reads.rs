@@ -1,7 +1,8 @@
 //! Linearizable reads (§8). The replica confirms that its state is recent enough, and the caller then reads that state.
 //!
-//! `read` passes the request to the node. The node confirms the leader, waits until the state has all entries that were
-//! committed before, and then returns `ReadReady`. That normally becomes the reply `Readable` at once.
+//! This part owns the reads that have no reply yet, and promises each of them exactly one. The node confirms the leader,
+//! waits until the state has all entries that were committed before, and then returns `ReadReady`. That normally becomes
+//! the reply `Readable` at once.
 //!
 //! Timers are the exception. A state learns the date only from log entries, and dates also pass while there is no
 //! leader. After an election, a read could therefore see a key that has long expired (fault K4). If a timer is pending,
@@ -9,12 +10,13 @@
 //! reads must work even if the leader cannot write.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use core::time::Duration;
 
-use super::Replica;
-use crate::replica::request::{Outcome, RequestId};
-use crate::traits::state_machine::StateMachine;
+use super::effects::Effects;
+use super::pipelining::Pipeline;
+use super::request::{Outcome, Reply, RequestId};
+use crate::node::Node;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::ReadId;
 use crate::types::action::ReadKind;
 use crate::types::error::Refusal;
@@ -22,13 +24,25 @@ use crate::types::event::Event;
 
 /// The reads that have no reply yet.
 #[derive(Debug, Default)]
-pub(super) struct WaitingReads {
+pub(super) struct Reads {
     /// The caller's id for each read, including the held ones.
     requests: BTreeMap<ReadId, RequestId>,
     /// The id of the newest read.
     last: ReadId,
     /// Oldest first, so the deadlines are in order.
     held: VecDeque<HeldRead>,
+    /// The number of the newest heartbeat round or `ReadIndex` request in flight, as of the last poll.
+    newest_in_flight: Option<u64>,
+    pipeline: Pipeline,
+}
+
+/// Whether the state can answer a confirmed read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Freshness {
+    /// Whether a timer is pending, and the entry with the time of the leader can still arrive.
+    pub(super) awaits_leader_time: bool,
+    /// `Some` if the state may be wrong.
+    pub(super) refusal: Option<Refusal>,
 }
 
 /// A confirmed read that waits for the time of the leader.
@@ -40,76 +54,75 @@ struct HeldRead {
     until: u64,
 }
 
-impl WaitingReads {
+impl Reads {
+    /// Begins a confirmation, which serves all reads that have arrived before it.
+    pub(super) fn begin(&mut self, request: RequestId, effects: &mut Effects) -> Result<(), Refusal> {
+        if self.requests.len() >= READS_MAX {
+            return Err(Refusal::Overloaded);
+        }
+        self.last = ReadId(self.last.0.saturating_add(1));
+        self.requests.insert(self.last, request);
+        effects.tell_node(Event::Read(self.last));
+        Ok(())
+    }
+
+    /// Returns the reply to a read that the node has confirmed, or holds it until the state has the time of the leader.
+    pub(super) fn confirm(
+        &mut self,
+        node: &Node<impl Storage>,
+        read: ReadId,
+        kind: ReadKind,
+        freshness: Freshness,
+    ) -> Option<Reply> {
+        if !freshness.awaits_leader_time {
+            return self.end(read, Outcome::Readable { index: node.last_applied(), kind }, freshness);
+        }
+        let until = node.now().saturating_add(node.election_timeouts(HOLD_TIMEOUTS));
+        self.held.push_back(HeldRead { read, kind, until });
+        None
+    }
+
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Returns the reply to the next held read that need not wait any longer, or whose wait has timed out.
+    pub(super) fn release(&mut self, node: &Node<impl Storage>, freshness: Freshness) -> Option<Reply> {
+        let is_due = |held: &mut HeldRead| held.until <= node.now() || !freshness.awaits_leader_time;
+        loop {
+            let HeldRead { read, kind, .. } = self.held.pop_front_if(is_due)?;
+            if let Some(reply) = self.end(read, Outcome::Readable { index: node.last_applied(), kind }, freshness) {
+                return Some(reply);
+            }
+        }
+    }
+
+    /// Returns the reply with `outcome`, or with a refusal if a dispute has begun while the read was waiting. A forgotten
+    /// read has none.
+    pub(super) fn end(&mut self, read: ReadId, outcome: Outcome, freshness: Freshness) -> Option<Reply> {
+        let request = self.requests.remove(&read)?;
+        Some(Reply { request, outcome: freshness.refusal.map_or(outcome, Outcome::Refused) })
+    }
+
     /// Drops the read of a request, which then gets no reply.
     pub(super) fn forget(&mut self, request: RequestId) {
         self.requests.retain(|_, waiting| *waiting != request);
     }
-}
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Begins a confirmation, which serves all reads that have arrived before it.
-    pub(super) fn read(&mut self, request: RequestId) {
-        // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. A halted server
-        // reports the halt instead: the node refuses the read.
-        if !self.node.is_halted()
-            && let Some(refusal) = self.check_not_blocked().err().or(self.dispute())
-        {
-            return self.reply_to_read(request, Outcome::Refused(refusal));
-        }
-        if self.reads.requests.len() >= READS_MAX {
-            return self.reply_to_read(request, Outcome::Refused(Refusal::Overloaded));
-        }
-
-        self.reads.last = ReadId(self.reads.last.0.saturating_add(1));
-        self.reads.requests.insert(self.reads.last, request);
-        self.handle(Event::Read(self.reads.last));
+    /// Returns the monotonic time at which a further round or request is due, if reads are waiting for one.
+    pub(super) fn next_round_at(&self, node: &Node<impl Storage>) -> Option<Duration> {
+        if node.may_pipeline_reads() { Some(self.pipeline.next_at()) } else { None }
     }
 
-    /// Replies to a read that the node has confirmed, or holds it until the state has the time of the leader.
-    pub(super) fn on_read_ready(&mut self, read: ReadId, kind: ReadKind) {
-        if self.must_hold_reads() {
-            let until = self.node.now().saturating_add(self.node.election_timeouts(HOLD_TIMEOUTS));
-            self.reads.held.push_back(HeldRead { read, kind, until });
-        } else {
-            self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
+    /// Records the newest round or request, which the node may have begun by itself. Returns whether a further one is
+    /// due.
+    pub(super) fn follow_rounds(&mut self, node: &Node<impl Storage>, time: Duration) -> bool {
+        let newest = node.newest_read_in_flight();
+        if newest != self.newest_in_flight {
+            self.newest_in_flight = newest;
+            self.pipeline.record_start(time);
         }
-    }
-
-    /// Replies to the held reads that need not wait any longer, or whose wait has timed out.
-    pub(super) fn release_held_reads(&mut self) {
-        while let Some(&HeldRead { read, kind, until }) = self.reads.held.front()
-            && (until <= self.node.now() || !self.must_hold_reads())
-        {
-            self.reads.held.pop_front();
-            // This server can't be blocked: that only happens at its start, and it then accepts no read.
-            self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
-        }
-    }
-
-    /// Whether a timer is pending, and the entry with the time of the leader can still arrive. A server with a full
-    /// disk cannot store that entry, and a halted one does not apply it.
-    fn must_hold_reads(&self) -> bool {
-        super::views::timers(&self.apply_state, &self.facts, &self.node).has_time_of_earlier_term
-            && self.node.has_free_space()
-            && !self.node.is_halted()
-    }
-
-    /// Replies to a read with `outcome`, or with a refusal if a dispute has begun while the read was waiting.
-    pub(super) fn end_read(&mut self, read: ReadId, outcome: Outcome) {
-        if let Some(request) = self.reads.requests.remove(&read) {
-            // A halted server reports the halt instead, as it does for a write.
-            let dispute = if self.node.is_halted() { None } else { self.dispute() };
-            self.reply_to_read(request, dispute.map_or(outcome, Outcome::Refused));
-        }
-    }
-
-    /// Turns the confirmations that the caller has not taken yet into refusals. Call it when the state may be wrong:
-    /// the caller reads the state only after it has taken the reply.
-    pub(super) fn revoke_reads(&mut self, refusal: Refusal) {
-        for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Readable { .. })) {
-            reply.outcome = Outcome::Refused(refusal);
-        }
+        self.pipeline.is_due(time) && node.may_pipeline_reads()
     }
 }
 

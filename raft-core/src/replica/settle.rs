@@ -126,8 +126,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // This read has no caller: it shows whether this follower may forward its writes (`writes.rs`).
             Action::ReadReady { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Done,
             Action::ReadFailed { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Failed,
-            Action::ReadReady { read, kind, .. } => self.on_read_ready(read, kind),
-            Action::ReadFailed { read, reason } => self.end_read(read, Outcome::Refused(reason)),
+            Action::ReadReady { read, kind, .. } => {
+                let reply = self.reads.confirm(&self.node, read, kind, self.freshness());
+                self.end_read(reply);
+            }
+            Action::ReadFailed { read, reason } => {
+                let reply = self.reads.end(read, Outcome::Refused(reason), self.freshness());
+                self.end_read(reply);
+            }
             Action::Forwarded { from, payload } => self.on_forwarded(from, payload),
             Action::ForwardConfirmed(response) => self.own_writes.confirm(&response),
             // Neither needs a reaction. A batch is recognized by its number when it applies, and `due_bytes` has
@@ -178,6 +184,30 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.end_dry_runs(|_| true);
         self.backups.waiting.clear();
         self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));
+    }
+
+    /// Replies to the held reads that need not wait any longer.
+    pub(super) fn release_held_reads(&mut self) {
+        while self.reads.has_held()
+            && let reply @ Some(_) = self.reads.release(&self.node, self.freshness())
+        {
+            self.end_read(reply);
+        }
+    }
+
+    /// Passes the reply to a read to its caller, or to the dry run that has waited for it.
+    pub(super) fn end_read(&mut self, reply: Option<Reply>) {
+        if let Some(Reply { request, outcome }) = reply {
+            self.reply_to_read(request, outcome);
+        }
+    }
+
+    /// Turns the confirmations that the caller has not taken yet into refusals. Call it when the state may be wrong:
+    /// the caller reads the state only after it has taken the reply.
+    pub(super) fn revoke_reads(&mut self, refusal: Refusal) {
+        for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Readable { .. })) {
+            reply.outcome = Outcome::Refused(refusal);
+        }
     }
 
     /// The replies that have not become outputs yet.

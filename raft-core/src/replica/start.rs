@@ -18,9 +18,9 @@ use super::clocks::Clocks;
 use super::disk::growth::Growth;
 use super::effects::Effects;
 use super::members::{self, Members};
-use super::pipelining::Pipelining;
+use super::pipelining::Pipeline;
 use super::readiness::{LagMonitor, WriteMonitor};
-use super::reads::WaitingReads;
+use super::reads::Reads;
 use super::shares::Shares;
 use super::snapshot::compaction::Compaction;
 use super::stepper::Stepper;
@@ -170,11 +170,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             decode_tasks: VecDeque::new(),
             decoding_bytes: 0,
             has_backlog: false,
-            pipelining: Pipelining::default(),
+            pipeline: Pipeline::default(),
             catch_up: CatchUp::Unknown,
             lag: LagMonitor::default(),
             write_monitor: WriteMonitor::default(),
-            reads: WaitingReads::default(),
+            reads: Reads::default(),
             transferred_when_full: false,
             is_dropping_data: false,
             growth: Growth::default(),

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use super::Replica;
 use super::clocks::Timers;
+use super::reads::Freshness;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -33,6 +34,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn stamp(&self) -> Stamp {
         let adopts_new_rules = self.apply_state.version() == 0;
         Stamp { version: self.version_for_stamp(), adopts_new_rules, ..self.clocks.stamp() }
+    }
+
+    pub(super) fn freshness(&self) -> Freshness {
+        // A halted server reports the halt instead of a dispute, as it does for a write: the node refuses the read.
+        if self.node.is_halted() {
+            return Freshness { awaits_leader_time: false, refusal: None };
+        }
+        // A server with a full disk cannot store the entry with the time of the leader.
+        let awaits_leader_time =
+            timers(&self.apply_state, &self.facts, &self.node).has_time_of_earlier_term && self.node.has_free_space();
+        Freshness { awaits_leader_time, refusal: self.dispute() }
     }
 
     pub(super) fn is_timer_due(&self) -> bool {

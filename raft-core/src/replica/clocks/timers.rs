@@ -24,7 +24,6 @@ use super::Timers;
 use super::overdue::OverdueEntries;
 use crate::node::Node;
 use crate::replica::effects::Effects;
-use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::types::LogIndex;
 use crate::types::action::RoleName;

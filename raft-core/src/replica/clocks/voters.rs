@@ -20,7 +20,6 @@ use super::last_date::LastDate;
 use crate::node::Node;
 use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::NodeId;
 use crate::types::action::{RoleName, WriteOp};
 use crate::types::message::cluster_request::{ClockQuestion, Content};
