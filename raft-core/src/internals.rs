@@ -4,13 +4,13 @@
 pub use crate::host::{Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
 pub use crate::node::extensions::founding::StalledFounding;
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
-pub use crate::replica::apply::backup::BackupReceiver;
-pub use crate::replica::apply::decoding::check_entry;
-pub use crate::replica::apply::import::Import;
-pub use crate::replica::apply::replay::Replay;
+pub use crate::replica::decoding::check_entry;
+pub use crate::replica::machine::backup::BackupReceiver;
+pub use crate::replica::machine::import::Import;
+pub use crate::replica::machine::replay::Replay;
 pub use crate::replica::request::STALL_MAX;
 pub use crate::replica::shares::share;
-pub use crate::replica::start::Supervision;
+pub use crate::replica::supervision::Supervision;
 pub use crate::replica::writes::open_batch::PAUSE;
 pub use crate::replica::writes::portion::PORTION_BYTES_MAX;
 pub use crate::traits::state_machine::CheckCommand;

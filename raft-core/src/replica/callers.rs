@@ -106,7 +106,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match operation {
             Operation::Write { command, term } => {
                 let slot = self.callers.insert(Slot::Write(caller));
-                self.submit(slot, command, (self.facts.check_command)(command).ok(), term);
+                self.submit(slot, command, (self.machine.facts().check_command)(command).ok(), term);
             }
             Operation::CheckedWrite { command, term, needs } => {
                 let slot = self.callers.insert(Slot::Write(caller));

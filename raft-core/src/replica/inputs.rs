@@ -92,7 +92,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::Finished(Task::Decode(task)) => self.finish_receive(task),
             Input::Finished(Task::Machine(task)) => self.finish_task(task),
             Input::Finished(Task::Snapshot(task)) => self.finish_snapshot_task(task),
-            Input::Applying if self.has_task_seen_tick() => self.record_progress(),
+            Input::Applying if self.machine.has_task_seen_tick() => self.record_progress(),
             Input::Applying => {}
             Input::Clients(clients) => self.set_clients(clients),
             Input::Prefer(after_ticks) => self.prefer_as_leader(after_ticks),
@@ -128,11 +128,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Begins the confirmation of a read.
     pub(super) fn read(&mut self, request: RequestId) {
-        // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong.
-        let refusal = self.check_not_blocked().err().or(self.freshness().refusal);
+        // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. The node
+        // itself refuses the read of a halted server.
+        let refusal = self.machine.refusal(&self.node).filter(|_| !self.node.is_halted());
         if let Some(refusal) = refusal.or_else(|| self.reads.begin(request, &mut self.effects).err()) {
             self.end_read(Some(Reply { request, outcome: Outcome::Refused(refusal) }));
         }
         self.settle();
+    }
+
+    pub(super) fn dry_run(&mut self, request: RequestId, version: u32) {
+        if self.machine.begin_dry_run(&self.node, request, version, &mut self.effects) {
+            self.read(request);
+        }
     }
 }

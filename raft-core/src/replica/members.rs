@@ -116,7 +116,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins a change of the members, the leader or the version.
     pub(super) fn request(&mut self, request: RequestId, change: ClusterRequest) {
         if let ClusterRequest::Activate { version } = change
-            && self.has_failed_to_migrate()
+            && self.machine.has_failed_to_migrate(&self.node)
             && let Some(outcome) = self.outcome_of_activation(version, false)
         {
             self.effects.reply(request, outcome);
@@ -197,7 +197,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if message.introduces_member() && !self.admit_introduction() {
             return None;
         }
-        if self.declines_election(&message.body) {
+        if self.machine.declines_election(&self.node, &message.body) {
             return None;
         }
 
@@ -293,19 +293,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.effects.send_with_address(from, self.node.id(), response);
             }
             Content::ReplaceDiskResponse(new, result) => self.on_replace_disk_response(*new, *result),
-            Content::Blocked(step) => self.on_panic_report(from, *step),
             Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
-            Content::AskDigest(index) => self.on_ask_digest(from, *index),
-            Content::AskDigestEntry(index) => self.on_ask_digest_entry(*index),
-            Content::AskWholeDigest(index) => self.on_ask_whole_digest(from, *index),
+            Content::AskDigest(_) | Content::AskDigestEntry(_) | Content::AskWholeDigest(_) | Content::Blocked(_) => {
+                self.machine.receive(&self.node, from, content, &mut self.effects);
+            }
             Content::WholeDigest(index, digest) => self.on_whole_digest(from, versions, *index, *digest),
             Content::AskLinks(token) => self.on_ask_links(from, *token),
             Content::Links(token, reached) => self.on_links(from, *token, reached),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
             Content::Health(health) => {
                 self.on_health(from, health);
-                self.transfer_if_overtaken(from, health);
+                self.machine.receive(&self.node, from, content, &mut self.effects);
             }
         }
     }
@@ -349,7 +348,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let now = self.node.now();
         let commit_index = self.node.commit_index();
         let led_term = self.node.leader().map(|_| self.node.current_term());
-        let version = self.migrated_version();
+        let version = self.machine.migrated_version();
         self.end_requests(|_, open| {
             let is_done = open.is_done(led_term, commit_index, version, now);
             if is_done { Some(Outcome::Done) } else { None }
@@ -391,7 +390,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // lineage whose leader has addressed that disk.
         let is_open = self.node.may_change_lineage() && !matches!(content, Content::ReplaceDisk(_));
         let lineage = if is_open { LineageId::UNKNOWN } else { self.node.lineage() };
-        let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
+        let body =
+            Body::Cluster(Box::new(ClusterMessage { contact, versions: self.machine.facts().versions, content }));
         self.send(Message { lineage, ..self.node.message(to, Term(0), body) });
     }
 }

@@ -104,11 +104,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server has a leader and has caught up.
     pub(super) fn read_readiness(&self) -> Readiness {
         // A server that waits for an operator after a panic serves no client, so it is reported like a halted one.
-        if self.blocked_at().is_some() {
+        if self.machine.blocked_at(&self.node).is_some() {
             Readiness::Halted
-        } else if self.dispute().is_some() && !self.node.is_halted() {
+        } else if self.machine.dispute().is_some() && !self.node.is_halted() {
             Readiness::StatesDiffer
-        } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.awaits_digest_entry() {
+        } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.machine.awaits_digest_entry(&self.node)
+        {
             Readiness::Ready
         } else {
             self.node.unmeasured_readiness()

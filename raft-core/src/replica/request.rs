@@ -6,12 +6,15 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
 
 use crate::traits::state_machine::{CommandNeeds, Position};
 use crate::types::action::ReadKind;
+use crate::types::entry::skip::MachinePanic;
+use crate::types::error::Fault;
 use crate::types::error::{Obstacle, Refusal};
 use crate::types::founding::InitRefusal;
 use crate::types::message::cluster_request::ClusterRequest;
@@ -49,6 +52,9 @@ pub struct Limits {
 /// Identifies a request. The caller chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
+
+/// The requests of a batch, in the order of its commands. A cancelled request is `None`: it has had its reply.
+pub(crate) type Requests = Vec<Option<RequestId>>;
 
 /// The content of a request. Any server accepts all of them.
 #[derive(Clone, Debug)]
@@ -119,6 +125,21 @@ pub struct Reply {
     pub outcome: Outcome,
 }
 
+/// Whether the state machine may be read without a confirmation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StateAccess {
+    /// Not yet: the state may lack acknowledged writes, or its replay isn't verified (faults A1 and K2).
+    Starting,
+    /// Yes.
+    Readable,
+    /// No: the states of the servers differ, and none has a majority. Reads and writes get this refusal.
+    Disputed(Refusal),
+    /// No: the server refuses reads and writes until an operator [skips](ClusterRequest::Skip) this panic.
+    Blocked(MachinePanic),
+    /// Never again: the server has stopped working, and refuses every request.
+    Halted(Fault),
+}
+
 /// Outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -140,7 +161,7 @@ pub enum Outcome {
     /// The request was not executed and never will be. A retry is safe.
     Refused(Refusal),
     /// The command may have been executed, or may be executed later, because it was cancelled after it was sent, or
-    /// this server halted or has a [dispute](super::StateAccess::Disputed).
+    /// this server halted or has a [dispute](StateAccess::Disputed).
     Unknown,
     /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
     ReplyLost,
@@ -206,6 +227,11 @@ impl Default for Limits {
             state_digest_every: Some(1024),
         }
     }
+}
+
+/// Converts a size in memory to a size on the disk.
+pub(crate) fn length_of(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 /// The room in a message beside its largest entry: 512 KiB of other entries, and all headers. With the default limits,

@@ -6,9 +6,9 @@
 
 use super::Replica;
 use super::effects::Outgoing;
+use super::request::RequestId;
 use super::stepper::StepObserver;
 use super::writes::{CATCH_UP_READ, CatchUp};
-use crate::replica::apply::machine_task::WaitingWork;
 use crate::replica::request::{Outcome, Reply};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -53,7 +53,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         for Outgoing { to, address_of, content } in core::mem::take(&mut self.effects.messages) {
             if to == self.node.id() {
-                self.dispatch(to, self.node.incarnation(), self.facts.versions, &content);
+                self.dispatch(to, self.node.incarnation(), self.machine.facts().versions, &content);
                 self.settle();
             } else {
                 self.send_cluster_message(to, address_of.and_then(|id| self.contact(id)), content);
@@ -85,18 +85,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Continues from the received snapshot that the state machine has just restored.
     fn adopt_restored_snapshot(&mut self) {
         let Some(snapshot) = self.node.incoming_snapshot() else { return };
-        self.apply_state.clone_from(&snapshot.meta.apply_state);
-        self.own_writes.restored(&self.apply_state.origins, &mut self.effects.replies);
+        self.machine.on_restored(&snapshot.meta);
+        self.own_writes.restored(&snapshot.meta.apply_state.origins, &mut self.effects.replies);
 
         // The interval until the next snapshot begins here, at the same entry as that of the leader.
         self.compaction.applied_bytes = 0;
         self.compaction.snapshot_bytes = snapshot.next_offset;
         self.compaction.in_step_with = self.node.leader();
-
-        // The snapshot has replaced the state from the start, and any entries that have waited for a decision about a
-        // panic.
-        self.stored = Default::default();
-        self.waiting_work.clear();
     }
 
     /// Performs one action of the node. Work of the state machine is only queued, for a later task.
@@ -104,20 +99,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match action {
             Action::Send(message) => self.send(message),
             Action::Persist(write) => {
-                self.panics.record_write(&write.op);
+                self.machine.record_write(&write.op);
                 self.clocks.record_write(&write.op);
                 self.stepper.begin_write(self.node.storage_mut(), write, &mut self.effects);
             }
-            // After a restart, a database may already contain some of these entries, or all of them.
-            Action::Apply { first, last } => match self.skip_stored(first, last) {
-                Ok(Some(first)) => self.waiting_work.push_back(WaitingWork::Apply { first, last }),
-                Ok(None) => self.effects.tell_node(Event::Applied(last)),
-                Err(fault) => self.effects.halt_node(fault),
-            },
+            Action::Apply { first, last } => self.machine.queue_entries(&self.node, first, last, &mut self.effects),
             Action::Restore(meta) => {
                 self.effects.notice(Notice::SnapshotReceived { index: meta.last_included_index });
                 self.restored_bytes = 0;
-                self.waiting_work.push_back(WaitingWork::Restore(meta));
+                self.machine.queue_restore(meta);
             }
             Action::Halt(fault) => {
                 self.after_halt();
@@ -182,8 +172,24 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.revoke_reads(Refusal::Halted);
         self.abort_cluster_requests();
         self.end_dry_runs(|_| true);
-        self.backups.waiting.clear();
+        self.machine.cancel_backups();
         self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));
+    }
+
+    /// Withdraws the replies that the caller has not taken yet, because they come from a state that may be wrong.
+    pub(super) fn after_dispute(&mut self, refusal: Refusal) {
+        self.revoke_reads(refusal);
+        // The commands are committed, so they cannot be refused.
+        for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Applied { .. })) {
+            reply.outcome = Outcome::Unknown;
+        }
+    }
+
+    /// Ends the selected dry runs, and their reads: a caller may use such an id again.
+    pub(super) fn end_dry_runs(&mut self, is_ended: impl Fn(RequestId) -> bool) {
+        for request in self.machine.end_dry_runs(&self.node, is_ended, &mut self.effects) {
+            self.reads.forget(request);
+        }
     }
 
     /// Replies to the held reads that need not wait any longer.
@@ -197,8 +203,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Passes the reply to a read to its caller, or to the dry run that has waited for it.
     pub(super) fn end_read(&mut self, reply: Option<Reply>) {
-        if let Some(Reply { request, outcome }) = reply {
-            self.reply_to_read(request, outcome);
+        if let Some(reply) = reply {
+            self.machine.on_read(&self.node, reply, &mut self.effects);
         }
     }
 

@@ -109,7 +109,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// leader leases are on, or the group waits for the leadership or has a use for a permit.
     pub(crate) fn needs_each_tick(&self) -> bool {
         let permits = [self.shares.snapshot_permit, self.shares.transfer_permit];
-        self.facts.next_deadline.is_some()
+        self.machine.facts().next_deadline.is_some()
             || self.node.config().lease.is_some()
             || self.is_seeking_leadership()
             || permits.iter().any(|permit| !matches!(permit, Permit::Unlimited | Permit::Idle))

@@ -23,8 +23,9 @@ use core::fmt;
 use bytes::Bytes;
 
 use super::Replica;
+use super::chunks::{SnapshotId, describe_state};
 use crate::node::status::SnapshotProgress;
-use crate::replica::disk::free_space::length_of;
+use crate::replica::request::length_of;
 use crate::traits::snapshot_stream::{FrozenState, VerifyState};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -35,7 +36,7 @@ use crate::types::message::{SnapshotChunk, SnapshotMeta};
 use crate::types::notice::Notice;
 use crate::types::{Digest, WriteId};
 use pace::Pace;
-use task::{SnapshotId, SnapshotStep, SnapshotTask};
+use task::{SnapshotStep, SnapshotTask};
 
 pub(crate) mod compaction;
 pub(crate) mod pace;
@@ -85,7 +86,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The snapshot must wait while a task has the state machine, while the state is still being loaded or checked
         // after the start, while a backup reads the database, or while other groups of the host hold all permits. `run`
         // then tries again after each event.
-        let is_state_available = !self.is_machine_away() && !self.is_starting() && !self.is_database_in_backup();
+        let is_state_available =
+            !self.machine.is_away() && !self.machine.is_starting(&self.node) && !self.machine.is_database_in_backup();
         let may_begin = is_state_available && self.request_snapshot_permit();
         if !may_begin {
             self.is_snapshot_requested = true;
@@ -96,17 +98,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The next interval begins even if there turns out to be nothing to compact.
         self.compaction.begin_interval();
         // A snapshot that must free disk space keeps no entries for lagging followers.
-        self.compaction.discards_tail = self.growth.begin_compaction(self.facts.total_size());
+        self.compaction.discards_tail = self.growth.begin_compaction(self.machine.facts().total_size());
         if self.node.last_applied() <= self.node.log().snapshot_index() {
             return self.effects.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }
 
         // The next task of the state machine freezes the state, and `snapshot_frozen` then adds the digest.
-        let meta = match self.describe_state() {
+        let meta = match describe_state(&self.node, self.machine.apply_state()) {
             Ok(meta) => meta,
             Err(error) => return self.handle(Event::WriteFailed(error)),
         };
-        if self.facts.is_durable {
+        if self.machine.facts().is_durable {
             mark!(DatabaseSnapshot);
         }
         self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);
@@ -150,13 +152,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Whether a snapshot is being created, a cancelled one may still hold its frozen state, or a backup holds that of
-    /// a database.
+    /// Whether a snapshot is being created, or a cancelled one may still hold its frozen state.
     pub(super) fn has_snapshot_work(&self) -> bool {
-        self.snapshot.is_some()
-            || self.snapshot_tasks > 0
-            || !self.discard_tasks.is_empty()
-            || self.is_database_in_backup()
+        self.snapshot.is_some() || self.snapshot_tasks > 0 || !self.discard_tasks.is_empty()
     }
 
     /// Whether [`continue_snapshot`](Self::continue_snapshot) has work.
@@ -237,7 +235,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         if has_failed {
             self.compaction.retry_at = self.node.now().saturating_add(self.node.election_timeouts(RETRY_TIMEOUTS));
-        } else if self.facts.is_durable {
+        } else if self.machine.facts().is_durable {
             // The state is in a database, which only makes a snapshot on demand. The next compaction may be due at once
             // and would replace it, but the transfer begins only with the follower's next response. So it is kept for
             // one election timeout.

@@ -2,21 +2,14 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use super::activity::Activity;
-use super::apply::applier::Applier;
-use super::apply::backup::Backups;
-use super::apply::comparison::Comparisons;
-use super::apply::decoding::LogFindings;
-use super::apply::digests::OwnDigests;
-use super::apply::panics::Panics;
-use super::apply::stall::TaskTimer;
-use super::apply::{database, decoding};
 use super::callers::Callers;
 use super::clocks::Clocks;
+use super::decoding;
 use super::disk::growth::Growth;
 use super::effects::Effects;
+use super::machine::Machine;
 use super::members::{self, Members};
 use super::pipelining::Pipeline;
 use super::readiness::{LagMonitor, WriteMonitor};
@@ -25,47 +18,21 @@ use super::shares::Shares;
 use super::snapshot::compaction::Compaction;
 use super::stepper::Stepper;
 use super::stop::Stop;
+use super::supervision::Supervision;
 use super::upgrades::Upgrades;
 use super::writes::CatchUp;
 use super::writes::forwarded::ForwardedWrites;
 use super::writes::open_batch::OpenBatch;
 use super::writes::own::OwnWrites;
-use super::{ApplyState, Clients, Limits, Replica, StateAccess};
+use super::{Clients, Limits, Replica};
 use crate::node::Node;
-use crate::traits::state_machine::{CheckCommand, StateMachine};
+use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::config::Config;
-use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::error::{ConfigError, StartError};
 use crate::types::version::Versions;
 use crate::types::{Digest, Entry, LogIndex, Payload, Term};
-
-/// The facts that a replica gets from the program that supervises it, rather than from a user.
-#[derive(Clone, Debug)]
-#[doc(hidden)]
-pub struct Supervision {
-    /// Replaces [`StateMachine::check_command`], which a wrapper around a `dyn StateMachine` cannot forward.
-    pub check_command: CheckCommand,
-    /// The panic that has ended the previous run. The replica stops before its entry, and awaits an operator's decision.
-    pub panic: Option<MachinePanic>,
-    /// A step that the operator has decided to skip if it panics. An error of the database counts as a panic there,
-    /// because the server cannot tell by itself whether the step or the disk has caused it.
-    pub skip: Option<ApplyStep>,
-    /// Whether an operator has deleted an earlier storage of this server. An empty storage is then no accident, so the
-    /// server waits to be added instead of rejoining.
-    pub was_deleted: bool,
-    /// The last entry that an earlier run has applied. Callers may have seen that state, and must not read an older one.
-    pub applied: LogIndex,
-}
-
-impl Supervision {
-    /// Returns the facts for a first run.
-    #[must_use]
-    pub const fn new(check_command: CheckCommand) -> Self {
-        Self { check_command, panic: None, skip: None, was_deleted: false, applied: LogIndex(0) }
-    }
-}
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Starts a server from the content of its storage. `machine` must be empty: the server restores its snapshot into
@@ -89,60 +56,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         storage: S,
         transport: T,
         machine: M,
-        Supervision { check_command, panic, skip, was_deleted, applied }: Supervision,
+        supervision: Supervision,
     ) -> Result<Self, StartError> {
-        let own_writes = OwnWrites::new(config.id, config.boot_id.ok_or(ConfigError::NoBootId)?, &limits);
+        let boot_id = config.boot_id.ok_or(ConfigError::NoBootId)?;
         let versions = checked_versions(&machine)?;
-        decoding::check_configurations(check_command, &storage, versions)?;
+        decoding::check_configurations(supervision.check_command, &storage, versions)?;
 
-        let config = node_config(Config { was_deleted, ..config }, &limits, &storage, &transport, &machine);
-        let node = Node::new(config, storage)?;
-        let mut applier = Applier::new(machine, check_command, skip);
-        let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
-        let mut panics = Panics::new(panic, skip);
-        // An entry that this program cannot apply must stop it now, before it votes or writes anything. The same pass
-        // finds the operators' decisions to skip a step.
-        let (storage, state) = (node.storage(), stored.apply_state.clone());
-        let findings =
-            decoding::check_log(check_command, storage, stored.index, state, versions, |entry| panics.record(entry))?;
+        let config = Config { was_deleted: supervision.was_deleted, ..config };
+        let node = Node::new(node_config(config, &limits, &storage, &transport, &machine), storage)?;
+        let mut effects = Effects::new(boot_id);
+        let (machine, sizes) = Machine::load(&node, machine, &limits, supervision, &mut effects)?;
         members::check_initial_member(&node)?;
         check_initial_version(&node, versions)?;
-        let recorded_at_start = prepare_replay_check(&node, &limits, &mut applier, stored.index, &findings)?;
 
-        let compaction = Compaction::new(&node.storage().snapshot_meta()?, snapshot_bytes, stored.applied_bytes);
+        let compaction = Compaction::new(&node.storage().snapshot_meta()?, sizes.snapshot_bytes, sizes.applied_bytes);
+        let own_writes = OwnWrites::new(node.id(), boot_id, &limits);
         let mut replica = Self {
-            recorded_at_start,
-            last_recovery: findings.last_recovery,
-            readable_at: applied,
-            stored: (stored.index, stored.term),
-            apply_state: stored.apply_state,
-            panics,
-            ..Self::from_parts(node, transport, applier, limits, own_writes, compaction)
-        };
-        replica.update_digest_progress();
-        replica.set_initial_peers();
-        replica.await_replay();
-        Ok(replica)
-    }
-
-    /// Returns a replica that has found nothing in its log.
-    fn from_parts(
-        node: Node<S>,
-        transport: T,
-        applier: Applier<M>,
-        limits: Limits,
-        own_writes: OwnWrites,
-        compaction: Compaction,
-    ) -> Self {
-        Self {
-            recorded_at_start: Default::default(),
-            last_recovery: LogIndex(0),
-            readable_at: LogIndex(0),
-            announced_access: StateAccess::Starting,
-            comparisons: Comparisons::default(),
-            stored: Default::default(),
-            apply_state: ApplyState::new(),
-            next_task_at: Duration::ZERO,
+            machine,
             clients: Clients { are_watching: true, ..Clients::default() },
             callers: Callers::default(),
             batch: OpenBatch::default(),
@@ -154,16 +84,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             upgrades: Upgrades::default(),
             shares: Shares::new(node.config(), &limits),
             stepper: Stepper::new(&node),
-            effects: Effects::new(node.config().boot_id.unwrap_or_default()),
+            effects,
             node,
             transport,
-            facts: applier.facts,
-            applier: Some(applier),
-            waiting_work: VecDeque::new(),
-            task_timer: TaskTimer::default(),
-            panics: Panics::default(),
-            dry_runs: Vec::new(),
-            backups: Backups::default(),
             limits,
             own_writes,
             forwarded_writes: ForwardedWrites::default(),
@@ -184,31 +107,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             snapshot_attempts: 0,
             restored_bytes: 0,
             is_snapshot_requested: false,
-        }
+        };
+        replica.set_initial_peers();
+        Ok(replica)
     }
-}
-
-/// Makes the state machine check its replay against the last digests in the log. The state is that after the entry
-/// `loaded`. Returns the index and the term of the last entry that will be checked, or zeros if there is none.
-fn prepare_replay_check<S: Storage, M: StateMachine>(
-    node: &Node<S>,
-    limits: &Limits,
-    applier: &mut Applier<M>,
-    loaded: LogIndex,
-    findings: &LogFindings,
-) -> Result<(LogIndex, Term), StartError> {
-    let mut last_checked = (LogIndex(0), Term(0));
-    if !limits.compares_states() {
-        return Ok(last_checked);
-    }
-    let digests = applier.digests.insert(OwnDigests::new(loaded, node.log().last().index, findings.disputed));
-    // During an upgrade, the last digest may cover only the commands. The last one that also covers the state is then
-    // checked as well.
-    for digest_entry in findings.last_whole_digest.into_iter().chain(findings.last_digest) {
-        digests.expect(digest_entry);
-        last_checked = (digest_entry.index, node.storage().term(digest_entry.index)?);
-    }
-    Ok(last_checked)
 }
 
 /// Returns the configuration with which a [`Replica`] runs its node. `machine` is in its initial state.

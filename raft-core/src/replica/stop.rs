@@ -77,7 +77,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let is_stalled = waited.min(self.time_without_progress()) > self.wait_max();
                 (is_complete || is_stalled, if skips_digest { StopStep::Transfer } else { StopStep::Digest })
             }
-            StopStep::Digest => (!self.awaits_digest_entry() || waited > STALL_MAX, StopStep::Transfer),
+            StopStep::Digest => {
+                (!self.machine.awaits_digest_entry(&self.node) || waited > STALL_MAX, StopStep::Transfer)
+            }
             StopStep::Transfer => {
                 // The successor needs the whole log first, so the wait continues while large entries make progress.
                 let has_failed = waited > TRANSFER_MAX && !self.node.is_transferring();
@@ -96,7 +98,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Stop { step: Some(step), unannounced: Some(step), is_new: true, since: self.clocks.uptime(), ..self.stop };
         match step {
             StopStep::Connections | StopStep::Requests | StopStep::Disk => {}
-            StopStep::Digest => self.request_digest_entry(),
+            StopStep::Digest => self.machine.request_digest_entry(&self.node, &mut self.effects),
             StopStep::Transfer => self.handle(Event::ResignLeadership),
             StopStep::Done => {
                 super::stepper::seal(&mut self.node);

@@ -1,13 +1,14 @@
 //! Hands out the work that runs the application's code, which may take too long for the thread that sends heartbeats.
 
-use core::time::Duration;
-
 use bytes::Bytes;
 
 use super::Replica;
-use super::apply::machine_task::MachineTask;
+use super::chunks::SnapshotRequest;
+use super::effects::Effects;
 use super::inputs::{Input, Now};
-use super::snapshot::task::{SnapshotRequest, SnapshotTask};
+use super::machine::schedule::{Demand, Interval, TaskResult};
+use super::machine::task::MachineTask;
+use super::snapshot::task::SnapshotTask;
 use super::writes::decode_task::DecodeTask;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -46,10 +47,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(task) = self.decode_tasks.pop_front() {
             return Some(Task::Decode(task));
         }
-        if self.is_machine_task_due()
-            && let Some(task) = self.take_task()
-        {
-            self.next_task_at = self.clocks.uptime().saturating_add(INTERVAL);
+        if let Some(task) = self.take_machine_task() {
             return Some(Task::Machine(task));
         }
         let task = self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())?;
@@ -71,16 +69,43 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// A task costs two context switches. So while nobody waits for the committed entries, they accumulate for a moment.
-    fn is_machine_task_due(&self) -> bool {
-        self.clocks.uptime() >= self.next_task_at
-            || !self.callers.is_empty()
-            || self.clients.have_queued_writes
-            || self.node.is_watched()
-            || self.node.last_applied() < self.readable_at
-            || self.awaits_digest_entry()
+    fn take_machine_task(&mut self) -> Option<MachineTask<M>> {
+        let demand = Demand {
+            uptime: self.clocks.uptime(),
+            is_awaited: !self.callers.is_empty() || self.clients.have_queued_writes,
+            to_freeze: self
+                .snapshot
+                .as_ref()
+                .filter(|own| own.phase == super::snapshot::Phase::Freezing)
+                .map(|own| own.id),
+            has_snapshot_work: self.has_snapshot_work(),
+        };
+        let (mut task, unread) = self.machine.take_task(&self.node, demand)?;
+        if let Some(unread) = unread {
+            let must_flush = self.begin_flush();
+            let interval = Interval { applied_bytes: self.compaction.applied_bytes, must_flush };
+            let claim = |entry: &_, applies, origins: &_, effects: &mut Effects| {
+                self.own_writes.claim(entry, applies, origins, &mut effects.replies)
+            };
+            let bytes = self.machine.add_entries(&self.node, &mut task, unread, interval, claim, &mut self.effects);
+            self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(bytes);
+        }
+        Some(task)
+    }
+
+    pub(super) fn finish_task(&mut self, task: MachineTask<M>) {
+        let TaskResult { work_bytes, flushed, frozen } = self.machine.finish_task(&self.node, task, &mut self.effects);
+        self.own_writes.pending_cost.finish_applying();
+        if let Some(refusal) = self.machine.dispute() {
+            self.after_dispute(refusal);
+        }
+        self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
+        if flushed.is_some() {
+            self.compaction.flushed = flushed;
+        }
+        if let Some((id, digest, state)) = frozen {
+            self.snapshot_frozen(id, digest, state);
+        }
+        self.run();
     }
 }
-
-/// The least time between two tasks that nobody waits for. No timer ends it: the next input or tick does.
-const INTERVAL: Duration = Duration::from_millis(5);

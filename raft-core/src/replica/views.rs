@@ -4,7 +4,10 @@ use core::time::Duration;
 
 use super::Replica;
 use super::clocks::Timers;
+use super::machine::Machine;
+use super::machine::backup::BackupReceiver;
 use super::reads::Freshness;
+use crate::node::Node;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -16,7 +19,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// none does, or if this server does not lead.
     #[must_use]
     pub fn timer_lag(&self) -> Option<Duration> {
-        self.clocks.timer_lag(&self.node, timers(&self.apply_state, &self.facts, &self.node))
+        self.clocks.timer_lag(&self.node, timers(&self.machine, &self.node))
     }
 
     /// The time since 1970 by the voters' wall clocks, as of the last [`poll`](Self::poll). It's this server's own
@@ -26,13 +29,46 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn unix_time(&self) -> Duration {
         self.clocks.unix_time()
     }
+
+    /// Whether the state machine provides [its own state for backups](StateMachine::backup).
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn has_backup_state(&self) -> bool {
+        self.machine.facts().has_backup_state
+    }
+
+    /// Makes one of the next tasks pass that state to `receiver`. It includes all entries that are applied now.
+    #[doc(hidden)]
+    pub fn capture_backup(&mut self, receiver: BackupReceiver) {
+        if !self.node.is_halted() {
+            self.machine.request_backup(receiver);
+        }
+    }
+
+    /// Whether a snapshot or a backup is in progress that has frozen the state, or is about to.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_frozen_state(&self) -> bool {
+        self.has_snapshot_work() || self.machine.is_frozen_for_backup()
+    }
+
+    /// Keeps the snapshot and the log for a backup, as [`snapshot_chunk`](Self::snapshot_chunk) does.
+    #[doc(hidden)]
+    pub fn delay_compaction(&mut self) {
+        // Such a backup needs neither, and the request would make the database write a snapshot to the storage.
+        if self.machine.facts().is_durable && self.machine.facts().has_backup_state {
+            return;
+        }
+        // Reading any chunk keeps them for a while, so one byte is enough.
+        drop(self.snapshot_chunk(0, 1));
+    }
 }
 
 // The values for the parts.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The stamp for the batches that this leader appends now.
     pub(super) fn stamp(&self) -> Stamp {
-        let adopts_new_rules = self.apply_state.version() == 0;
+        let adopts_new_rules = self.machine.apply_state().version() == 0;
         Stamp { version: self.version_for_stamp(), adopts_new_rules, ..self.clocks.stamp() }
     }
 
@@ -42,22 +78,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Freshness { awaits_leader_time: false, refusal: None };
         }
         // A server with a full disk cannot store the entry with the time of the leader.
-        let awaits_leader_time =
-            timers(&self.apply_state, &self.facts, &self.node).has_time_of_earlier_term && self.node.has_free_space();
-        Freshness { awaits_leader_time, refusal: self.dispute() }
+        let awaits_leader_time = self.machine.has_time_of_earlier_term(&self.node) && self.node.has_free_space();
+        Freshness { awaits_leader_time, refusal: self.machine.dispute() }
     }
 
     pub(super) fn is_timer_due(&self) -> bool {
-        self.clocks.is_timer_due(&self.node, timers(&self.apply_state, &self.facts, &self.node))
+        self.clocks.is_timer_due(&self.node, timers(&self.machine, &self.node))
     }
 }
 
 /// The timers of the applied state.
-pub(super) fn timers<'a>(
-    state: &'a super::ApplyState,
-    facts: &super::MachineFacts,
-    node: &crate::node::Node<impl Storage>,
-) -> Timers<'a> {
-    let has_time_of_earlier_term = facts.next_deadline.is_some() && facts.time_term < node.current_term();
-    Timers { state, next_deadline: facts.next_deadline, has_time_of_earlier_term, state_bytes: facts.usage.size }
+pub(super) fn timers<'a>(machine: &'a Machine<impl StateMachine>, node: &Node<impl Storage>) -> Timers<'a> {
+    Timers {
+        state: machine.apply_state(),
+        next_deadline: machine.facts().next_deadline,
+        has_time_of_earlier_term: machine.has_time_of_earlier_term(node),
+        state_bytes: machine.facts().usage.size,
+    }
 }

@@ -24,8 +24,8 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::free_space::length_of;
 use crate::replica::Replica;
+use crate::replica::request::length_of;
 use crate::traits::state_machine::{CommandNeeds, StateMachine};
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -114,7 +114,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Returns why the state must not grow, after commands with a size of `pending_bytes`. There is never a reason if
     /// the state machine reports no size.
     pub(crate) fn growth_refusal(&self, pending_bytes: usize) -> Option<Refusal> {
-        let size = self.facts.usage.size?.saturating_add(length_of(pending_bytes));
+        let size = self.machine.facts().usage.size?.saturating_add(length_of(pending_bytes));
         let reported_quotas = self.growth.reports.values().filter_map(|(shortage, _)| match shortage {
             Refusal::QuotaExceeded { limit } => Some(*limit),
             _ => None,
@@ -135,7 +135,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.snapshot.is_none() {
             return 0;
         }
-        let in_memory = self.facts.usage.size.unwrap_or(0).saturating_add(self.facts.usage.retained_size);
+        let in_memory =
+            self.machine.facts().usage.size.unwrap_or(0).saturating_add(self.machine.facts().usage.retained_size);
         in_memory.saturating_sub(quota)
     }
 
@@ -172,7 +173,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.node.is_halted() {
             return;
         }
-        let Some(size) = self.facts.total_size() else { return };
+        let Some(size) = self.machine.facts().total_size() else { return };
         let now = self.node.now();
 
         let lifetime = self.node.election_timeouts(REPORT_TIMEOUTS);
@@ -195,7 +196,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Asks the storage whether a snapshot of the state would still fit, and records whether the disk is low.
     fn check_disk(&mut self) {
         self.growth.unchecked_bytes = 0;
-        let Some(size) = self.facts.total_size() else { return };
+        let Some(size) = self.machine.facts().total_size() else { return };
         let now = self.node.now();
 
         // A snapshot uses the space that was kept for it, until the previous one is deleted. That must not begin a
@@ -226,7 +227,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A low disk may stay low, however often it is compacted. So it gets one attempt per election timeout.
         let is_paused = now < self.compaction.retry_at
             || (self.growth.low_since.is_some() && !now.is_multiple_of(self.node.election_timeouts(1)));
-        if is_paused || self.snapshot.is_some() || self.facts.is_durable {
+        if is_paused || self.snapshot.is_some() || self.machine.facts().is_durable {
             return false;
         }
 
@@ -277,7 +278,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.growth.low_since.is_some() {
             return Some(Refusal::DiskFull);
         }
-        let exceeded_quota = self.facts.usage.size.and_then(|size| shortage(size, self.limits.max_state_bytes, false));
+        let exceeded_quota =
+            self.machine.facts().usage.size.and_then(|size| shortage(size, self.limits.max_state_bytes, false));
         exceeded_quota.or(self.memory_shortage())
     }
 

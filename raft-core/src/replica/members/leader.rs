@@ -210,8 +210,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // `Unchanged` and `NoMember` confirm a change, so they must describe the final, committed configuration.
             _ if let Err(refusal) = self.check_settled() => Err(refusal),
             ClusterRequest::Activate { version } => self.check_activation(version).map(|()| Plan::Activate(version)),
-            ClusterRequest::Skip(step) => self.check_decision(SkipDecision::Skip(step)).map(Plan::Decide),
-            ClusterRequest::ResumeTimers => self.check_decision(SkipDecision::ResumeTimers).map(Plan::Decide),
+            ClusterRequest::Skip(step) => {
+                self.machine.check_decision(&self.node, SkipDecision::Skip(step)).map(Plan::Decide)
+            }
+            ClusterRequest::ResumeTimers => {
+                self.machine.check_decision(&self.node, SkipDecision::ResumeTimers).map(Plan::Decide)
+            }
             ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if self.member_role(id).is_none() => {
                 Err(Refusal::NoMember { id })
             }

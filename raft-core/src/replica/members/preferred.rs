@@ -79,7 +79,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && self.member_role(self.node.id()) == Some(MemberRole::Voter)
             && self.node.has_free_space()
             && !self.growth.is_low()
-            && !self.is_stalled()
+            && !self.machine.is_stalled(&self.node)
     }
 
     /// Stops repeating the open request, if there is one, and returns its permit. A transfer that has begun continues.

@@ -147,7 +147,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A quorum cannot count on a server whose state machine hangs (is *stalled*), or that drops entries for lack of
         // space. It drops them if its disk is full, or if it is *low alone*: nearly full, while the others are a quorum
         // with space (`disk/growth.rs`).
-        let is_ready = self.readiness() == Readiness::Ready && !self.is_stalled();
+        let is_ready = self.readiness() == Readiness::Ready && !self.machine.is_stalled(&self.node);
         let is_healthy = is_ready && self.node.has_free_space() && !self.is_low_alone();
         let applied = if is_healthy { Some(node.last_applied()) } else { None };
 

@@ -22,14 +22,14 @@ use bytes::Bytes;
 
 use crate::node::state::progress::{Progress, ProgressState};
 use crate::replica::Replica;
-use crate::replica::disk::free_space::length_of;
+use crate::replica::request::length_of;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::error::StorageError;
 use crate::types::event::Event;
 use crate::types::message::{SnapshotChunk, SnapshotMeta};
-use crate::types::{Digest, LogIndex, NodeId};
+use crate::types::{LogIndex, NodeId};
 
 /// The progress of the current interval, and the reasons to delay the next compaction.
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn is_snapshot_due(&self) -> bool {
         // Here, *durable* means that the state is in a database. Its log is compacted with placeholders, so it only
         // needs a snapshot for a follower or a backup.
-        if self.facts.is_durable {
+        if self.machine.facts().is_durable {
             return self.is_snapshot_awaited()
                 && self.node.now() >= self.compaction.retry_at
                 && self.may_begin_snapshot();
@@ -129,7 +129,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // The state may be wrong while the servers' digests differ or are still to be compared. Only the log can
         // correct it, so the log must stay (fault A1).
-        let is_unverified = || self.dispute().is_some() || self.awaits_digest_entry();
+        let is_unverified = || self.machine.dispute().is_some() || self.machine.awaits_digest_entry(&self.node);
         self.needs_compaction() && self.may_compact() && self.may_begin_snapshot() && !is_unverified()
     }
 
@@ -139,27 +139,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn is_snapshot_urgent(&self) -> bool {
         self.needs_compaction()
             || self.is_snapshot_awaited()
-            || self.is_dry_run_ready()
+            || self.machine.is_dry_run_ready()
             || self.compaction.discards_tail
             || self.snapshot_excess() > 0
     }
 
-    /// Returns the placeholder to install once the database has flushed the entries that are applied next, if one is
-    /// due. This begins the next interval.
-    pub(crate) fn next_placeholder(&mut self) -> Result<Option<SnapshotMeta>, StorageError> {
-        let is_due = self.facts.is_durable && self.needs_compaction() && self.has_new_state();
-        if !is_due {
-            return Ok(None);
+    /// Returns whether the database must flush the entries that are applied next, so that a placeholder can be installed.
+    /// This begins the next interval.
+    pub(crate) fn begin_flush(&mut self) -> bool {
+        let is_due = self.machine.facts().is_durable && self.needs_compaction() && self.has_new_state();
+        if is_due {
+            self.compaction.begin_interval();
         }
-        self.compaction.begin_interval();
-        self.describe_state().map(Some)
-    }
-
-    /// Describes the state after the last applied entry, without its digest.
-    pub(crate) fn describe_state(&self) -> Result<SnapshotMeta, StorageError> {
-        // The zero digest is a dummy, which the next line removes.
-        let meta = self.node.describe_snapshot(Digest([0; 32]))?;
-        Ok(SnapshotMeta { state: None, apply_state: self.apply_state.clone(), ..meta })
+        is_due
     }
 
     /// Returns the event that installs the flushed placeholder, unless that must wait.
@@ -200,13 +192,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn may_begin_snapshot(&self) -> bool {
         // The state machine is *away* while a task on another thread has it. Its state may be changing then.
-        let is_machine_free = !self.is_machine_away() && !self.is_dry_run_ready() && !self.is_database_in_backup();
+        let is_machine_free =
+            !self.machine.is_away() && !self.machine.is_dry_run_ready() && !self.machine.is_database_in_backup();
         self.has_new_state() && !self.node.is_halted() && self.snapshot.is_none() && is_machine_free
     }
 
     /// Whether the state is newer than the installed snapshot, and may replace it.
     fn has_new_state(&self) -> bool {
-        self.node.last_applied() > self.node.log().snapshot_index() && !self.is_starting()
+        self.node.last_applied() > self.node.log().snapshot_index() && !self.machine.is_starting(&self.node)
     }
 
     /// Whether the interval has ended, or the disk needs space.
@@ -224,7 +217,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A placeholder is cheap, unless it removes entries that a follower still needs: that would cause a real
         // snapshot.
         let removed = self.node.log().last_removed(self.node.last_applied(), self.node.config().tail_entries);
-        let is_cheap = self.facts.is_durable && !self.has_active_follower(|its| its.match_index() < removed);
+        let is_cheap = self.machine.facts().is_durable && !self.has_active_follower(|its| its.match_index() < removed);
         // In all other cases, the interval grows with the state. Otherwise a large state would be written again and
         // again for a few commands.
         is_cheap || length_of(applied_bytes) >= snapshot_bytes

@@ -14,13 +14,12 @@ use core::fmt;
 use bytes::Bytes;
 
 use crate::replica::Replica;
-use crate::replica::apply::applier::read_snapshot;
-use crate::replica::disk::free_space::length_of;
+use crate::replica::chunks::{Access, SnapshotId, SnapshotRequest, read_snapshot};
+use crate::replica::request::length_of;
 use crate::traits::snapshot_stream::{CHUNK_BYTES, SnapshotError, SnapshotWriter, VerifyState, WriteState};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
-use crate::types::LogIndex;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
 
@@ -29,10 +28,6 @@ pub struct SnapshotTask {
     pub(crate) snapshot: SnapshotId,
     pub(crate) step: SnapshotStep,
 }
-
-/// The last entry that a snapshot covers, and the number of the attempt to create it. A server counts its attempts from
-/// 1, so 0 stands for a snapshot that it has received from the leader.
-pub(crate) type SnapshotId = (LogIndex, u64);
 
 /// The work of a task before it has run, and its result afterwards.
 pub(crate) enum SnapshotStep {
@@ -45,26 +40,6 @@ pub(crate) enum SnapshotStep {
     Done,
     /// The work has failed. The event reports that to the node.
     Failed(Event),
-}
-
-/// The request of a task to write or read a chunk of a snapshot. Pass it to [`Replica::serve`].
-#[derive(Debug)]
-pub struct SnapshotRequest {
-    snapshot: SnapshotId,
-    access: Access,
-}
-
-/// The operation on the storage that a task needs.
-#[derive(Debug)]
-enum Access {
-    Write(Bytes),
-    Read { offset: u64 },
-}
-
-impl SnapshotRequest {
-    pub(crate) const fn read(snapshot: SnapshotId, offset: u64) -> Self {
-        Self { snapshot, access: Access::Read { offset } }
-    }
 }
 
 impl SnapshotTask {

@@ -10,7 +10,7 @@
 //! upgrade.
 //!
 //! A member that is down cannot be asked, and must not stop the writes. If it returns with the old release and fails on
-//! an entry, it halts and keeps its files (`apply/decoding.rs`).
+//! an entry, it halts and keeps its files (`decoding.rs`).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::replica::Replica;
-use crate::replica::writes::own::Requests;
+use crate::replica::request::Requests;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -84,7 +84,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // A position has no request if that was cancelled.
         let refused: BTreeSet<_> = failed.iter().filter_map(|position| *trial.requests.get(*position)?).collect();
-        let refusal = Refusal::InactiveVersion { version: self.facts.versions.newest };
+        let refusal = Refusal::InactiveVersion { version: self.machine.facts().versions.newest };
         self.own_writes.refuse_unsent(|request| refused.contains(&request), refusal, &mut self.effects.replies);
         self.own_writes.end_trial();
     }

@@ -8,7 +8,7 @@
 //! attempts of the activation meanwhile, and each attempt repeats the open questions. A difference only refuses the
 //! activation: whole digests do not enter the log, so they cause no dispute, and halt no server.
 //!
-//! `apply/comparison.rs` has the side of the members.
+//! `machine/comparison.rs` has the side of the members.
 
 use alloc::collections::BTreeMap;
 

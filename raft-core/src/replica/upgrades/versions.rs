@@ -23,7 +23,6 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::entry::batch::{Batch, Stamp};
-use crate::types::entry::skip::MachineCall;
 use crate::types::error::{Obstacle, Refusal};
 use crate::types::message::cluster_request::{ClusterRequest, Content};
 use crate::types::notice::Notice;
@@ -44,38 +43,22 @@ pub(in crate::replica) struct VersionReports {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Returns the active version. It is at least 1, also before the first batch has set one.
-    pub(in crate::replica) fn active_version(&self) -> u32 {
-        self.apply_state.version().max(1)
-    }
-
-    /// Returns the version of this server's state. It is behind the active one while a task migrates.
-    pub(in crate::replica) fn migrated_version(&self) -> u32 {
-        self.facts.version.max(1)
-    }
-
-    /// Whether this server has halted in a migration, or is blocked by its panic. So an activation is committed.
-    pub(in crate::replica) fn has_failed_to_migrate(&self) -> bool {
-        let has_halted = self.node.is_halted() && self.migrated_version() < self.active_version();
-        has_halted || self.blocked_at().is_some_and(|step| step.call == MachineCall::Migrate)
-    }
-
     /// Returns the outcome of an activation that ends now, if this server has the entry that activates `version`, or a
     /// leader has confirmed it. It must not suggest that nothing was done.
     pub(in crate::replica) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
-        if version <= self.migrated_version() {
+        if version <= self.machine.migrated_version() {
             return Some(Outcome::Done);
         }
-        let version = if is_confirmed || version <= self.active_version() {
+        let version = if is_confirmed || version <= self.machine.active_version() {
             version
-        } else if self.has_failed_to_migrate() && self.facts.versions.contains(version) {
+        } else if self.machine.has_failed_to_migrate(&self.node) && self.machine.facts().versions.contains(version) {
             // An activation is committed, but perhaps of a lower version than the requested one.
-            self.migrated_version() + 1
+            self.machine.migrated_version() + 1
         } else {
             return None;
         };
         let id = self.node.id();
-        let obstacle = match self.status().fault {
+        let obstacle = match self.machine.fault(&self.node) {
             Some(fault) => Obstacle::Halted { id, version, fault: Box::new(fault) },
             None => Obstacle::Migrating { id, version },
         };
@@ -87,11 +70,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The first batch of a new cluster sets the active version. It has the configured or else the newest one, unless a
     /// member is known to lack it.
     pub(in crate::replica) fn version_for_stamp(&self) -> u32 {
-        if self.apply_state.version() > 0 {
-            return self.apply_state.version();
+        if self.machine.apply_state().version() > 0 {
+            return self.machine.apply_state().version();
         }
 
-        let own = self.facts.versions;
+        let own = self.machine.facts().versions;
         let mut version = self.node.config().initial_version.unwrap_or(own.newest).min(own.newest);
         for (id, (versions, _)) in &self.upgrades.versions.reports {
             if self.node.configuration().is_member(*id) {
@@ -104,9 +87,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Returns the newer version that this release could activate, and the members that block it, for the status.
     pub(in crate::replica) fn pending_upgrade(&self) -> Option<PendingUpgrade> {
-        let version = self.facts.versions.newest;
+        let version = self.machine.facts().versions.newest;
         // Version 0 means that the cluster has no version yet, so there is nothing to upgrade.
-        let is_older_active = (1..version).contains(&self.apply_state.version());
+        let is_older_active = (1..version).contains(&self.machine.apply_state().version());
         if !is_older_active {
             return None;
         }
@@ -128,7 +111,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Drops the report of an unreachable peer if it runs an older release. Writes must not wait for their trial on a
     /// server that has stopped (`trials.rs`).
     pub(in crate::replica) fn forget_older_release(&mut self, peer: NodeId) {
-        let own = self.facts.versions;
+        let own = self.machine.facts().versions;
         self.upgrades.versions.reports.retain(|id, (versions, _)| *id != peer || versions.newest >= own.newest);
     }
 
@@ -142,7 +125,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         // A release is identified by the newest version that it supports.
-        let older_versions = self.active_version()..self.facts.versions.newest;
+        let older_versions = self.machine.active_version()..self.machine.facts().versions.newest;
         let releases = self.upgrades.versions.reports.iter().map(|(id, (versions, _))| (*id, versions.newest));
         let older =
             releases.filter(|(id, newest)| older_versions.contains(newest) && self.node.configuration().is_member(*id));
@@ -195,13 +178,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether an upgrade is in progress: this release supports several versions, and its newest one is not active yet.
     fn may_activate(&self) -> bool {
-        let Versions { oldest, newest } = self.facts.versions;
-        newest > self.active_version().max(oldest)
+        let Versions { oldest, newest } = self.machine.facts().versions;
+        newest > self.machine.active_version().max(oldest)
     }
 
     /// Checks on the leader that all members support `version`, and have the same state.
     pub(in crate::replica) fn check_activation(&self, version: u32) -> Result<(), Refusal> {
-        if version <= self.active_version() {
+        if version <= self.machine.active_version() {
             return Err(Refusal::Unchanged);
         }
         self.check_no_activation()?;
@@ -238,8 +221,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.check_no_activation()?;
         let waited = self.upgrades.versions.asked.get(&id).map(|asked| self.node.now().saturating_sub(asked.start));
         let is_silent = waited.is_some_and(|ticks| ticks >= self.node.config().discovery_ticks.into());
-        match self.check_support(id, self.active_version()) {
-            Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 || is_silent => Ok(()),
+        match self.check_support(id, self.machine.active_version()) {
+            Err(Refusal::UnknownVersions { .. }) if self.machine.active_version() == 1 || is_silent => Ok(()),
             result => result,
         }
     }
@@ -291,7 +274,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks that server `id` supports `version`, by its last report.
     fn check_support(&self, id: NodeId, version: u32) -> Result<(), Refusal> {
         let reported = || self.upgrades.versions.reports.get(&id).map(|(versions, _)| *versions);
-        let versions = if id == self.node.id() { Some(self.facts.versions) } else { reported() };
+        let versions = if id == self.node.id() { Some(self.machine.facts().versions) } else { reported() };
         let versions = versions.ok_or(Refusal::UnknownVersions { id })?;
         if versions.contains(version) { Ok(()) } else { Err(Refusal::UnsupportedVersion { id, version }) }
     }

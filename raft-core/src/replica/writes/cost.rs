@@ -20,8 +20,8 @@
 //! behind](Replica::is_behind) appends no forwarded batches.
 
 use crate::replica::Replica;
-use crate::replica::disk::free_space::length_of;
 use crate::replica::request::Limits;
+use crate::replica::request::length_of;
 use crate::traits::state_machine::{CommandNeeds, StateMachine};
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -52,7 +52,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// anyway, because it's too large or because this server refuses all writes.
     #[must_use]
     pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
-        let refuses_all = || self.node.is_halted() || self.blocked_at().is_some() || self.dispute().is_some();
+        let refuses_all = || self.machine.refusal(&self.node).is_some();
         let is_too_large = bytes > self.limits.max_command_bytes;
         (self.fits(bytes, needs) && !self.should_hold_back(needs)) || is_too_large || refuses_all()
     }
@@ -74,7 +74,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn cost_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
         let pending = &self.own_writes.pending_cost;
         // A state that reports no size has no quota to protect.
-        let per_byte = if self.facts.usage.size.is_some() { pending.per_byte } else { 1 };
+        let per_byte = if self.machine.facts().usage.size.is_some() { pending.per_byte } else { 1 };
         let memory = length_of(bytes.saturating_add(needs.growth)).saturating_mul(per_byte);
         let cost = length_of(needs.work).saturating_add(COMMAND_WORK).saturating_add(memory);
 

@@ -2,7 +2,7 @@
 //! here from their submission until their batch is applied.
 //!
 //! ```text
-//!   push ──> unsent batches ── next_payload ──> sent batches ── admit ──> the state machine replies
+//!   push ──> unsent batches ── next_payload ──> sent batches ── claim ──> the state machine replies
 //!            can be taken back                  have a number, and may apply even if they are abandoned
 //! ```
 //!
@@ -23,18 +23,15 @@ use super::congestion::{CongestionWindow, WriteCounts};
 use super::cost::PendingCost;
 use super::send_window::SendWindow;
 use crate::node::IN_FLIGHT_MAX;
+use crate::replica::request::Requests;
 use crate::replica::request::{Limits, Outcome, Reply, RequestId};
 use crate::traits::state_machine::CommandNeeds;
-use crate::types::entry::apply_state::{AdmittedBatch, ApplyState};
 use crate::types::entry::batch::{Batch, BatchHeader, Commands, Condition, Stamp};
 use crate::types::entry::origins::Origins;
 use crate::types::error::Refusal;
 use crate::types::message::ForwardResponse;
 use crate::types::readiness::Readiness;
-use crate::types::{Entry, LogIndex, NodeId};
-
-/// The requests of a batch, in the order of its commands. A cancelled request is `None`: it has had its reply.
-pub(crate) type Requests = Vec<Option<RequestId>>;
+use crate::types::{Entry, LogIndex, NodeId, Payload};
 
 /// The unapplied batches of this server, and the requests that wait for them.
 #[derive(Debug)]
@@ -270,14 +267,21 @@ impl OwnWrites {
         self.window = SendWindow::starting_at(self.floor);
     }
 
-    /// Records a committed entry in `state`. Returns its batch if that applies. For a batch of this server, it also
-    /// returns the requests that wait for its commands.
-    pub(crate) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests) {
+    /// Follows a committed entry, after which the table of the origins is `origins`. Returns the requests that wait for its
+    /// commands, if it's a batch of this server that `applies`.
+    pub(crate) fn claim(
+        &mut self,
+        entry: &Entry,
+        applies: bool,
+        origins: &Origins,
+        replies: &mut VecDeque<Reply>,
+    ) -> Requests {
         self.committed_bytes += entry.payload.bytes().len() as u64;
-        let admitted = state.admit_batch(entry);
-        let is_own_and_applies = |header: &BatchHeader| admitted.is_some() && header.origin == self.id;
-        let Some(header) = BatchHeader::of_entry(entry).filter(is_own_and_applies) else {
-            return (admitted, Vec::new());
+        if matches!(entry.payload, Payload::Configuration(_)) {
+            self.refuse_if_removed(entry.index, origins, replies);
+        }
+        let Some(header) = BatchHeader::of_entry(entry).filter(|header| applies && header.origin == self.id) else {
+            return Vec::new();
         };
 
         if header.boot_id == self.boot_id {
@@ -285,22 +289,22 @@ impl OwnWrites {
             if header.number == self.floor {
                 let (requests, cost) = self.pop_sent().map(|sent| (sent.requests, sent.cost)).unwrap_or_default();
                 self.pending_cost.begin_applying(header.number, cost);
-                return (admitted, requests);
+                return requests;
             }
             // An abandoned batch has reached the log. No request waits for it, and its cost is counted as abandoned.
             self.pending_cost.begin_applying(header.number, 0);
         }
 
         // If this is a delayed batch of an earlier start, all servers skip the copies that this start has sent so far.
-        if self.supersede_other_start(&state.origins) {
+        if self.supersede_other_start(origins) {
             self.send_all_again();
         }
-        (admitted, Vec::new())
+        Vec::new()
     }
 
     /// Refuses all sent batches if the configuration at `index` has removed this server, because none of them can apply
-    /// any more (`origins.rs`). Call this after a configuration was admitted.
-    pub(crate) fn refuse_if_removed(&mut self, index: LogIndex, origins: &Origins, replies: &mut VecDeque<Reply>) {
+    /// any more (`origins.rs`).
+    fn refuse_if_removed(&mut self, index: LogIndex, origins: &Origins, replies: &mut VecDeque<Reply>) {
         // `opened` is the entry that has last begun or ended a sequence of this server's batches. A configuration ends
         // one only if this server is not among its members.
         let is_removed = origins.state_of(self.id).is_some_and(|origin_state| origin_state.opened == index);
@@ -462,7 +466,8 @@ const BATCH_WORK_MAX: usize = 2 * CommandNeeds::WORK_MAX;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Payload, Term};
+    use crate::types::Term;
+    use crate::types::entry::apply_state::ApplyState;
 
     /// Request `n` has the command `[n]`, and a batch has two commands.
     fn writes(boot_id: u64, requests: u8) -> OwnWrites {
@@ -478,7 +483,8 @@ mod tests {
 
     /// `None` if the batch is skipped.
     fn admit(writes: &mut OwnWrites, state: &mut ApplyState, entry: &Entry) -> Option<Requests> {
-        let (batch, requests) = writes.admit(state, entry);
+        let batch = state.admit_batch(entry);
+        let requests = writes.claim(entry, batch.is_some(), &state.origins, &mut VecDeque::new());
         batch.map(|_| requests)
     }
 

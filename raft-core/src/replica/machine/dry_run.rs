@@ -16,18 +16,24 @@ use alloc::vec::Vec;
 
 use super::applier::Applier;
 use super::panics::{catch, catch_inspection};
-use crate::replica::Replica;
-use crate::replica::request::{Outcome, RequestId};
+use crate::node::Node;
+use crate::replica::effects::Effects;
+use crate::replica::request::{Outcome, Reply, RequestId};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::LogIndex;
 use crate::types::error::{DatabaseError, Fault, Obstacle, Refusal};
 use crate::types::notice::Notice;
 
-/// A dry run that has no reply yet.
+/// The dry runs that have no reply yet.
+#[derive(Debug, Default)]
+pub(super) struct DryRuns {
+    runs: Vec<DryRun>,
+}
+
+/// One request for a dry run.
 #[derive(Debug)]
-pub(crate) struct DryRun {
+struct DryRun {
     request: RequestId,
     version: u32,
     stage: Stage,
@@ -56,98 +62,100 @@ pub(super) struct DryRunReport {
     pub(super) fault: Option<Fault>,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Tries the migrations up to `version` on this server's current state, and leaves that unchanged.
-    pub(in crate::replica) fn dry_run(&mut self, request: RequestId, version: u32) {
-        // The activation itself has the answer in these cases.
-        if version <= self.active_version() || !self.facts.versions.contains(version) || self.has_failed_to_migrate() {
-            return self.effects.reply(request, Outcome::Done);
-        }
-        let last_read = self.node.now().saturating_add(self.node.election_timeouts(CATCH_UP_TIMEOUTS));
-        self.dry_runs.push(DryRun { request, version, stage: Stage::CatchingUp, last_read });
-        self.read(request);
+impl DryRuns {
+    /// Registers a request. A read with the same id must follow.
+    pub(super) fn begin(&mut self, node: &Node<impl Storage>, request: RequestId, version: u32) {
+        let last_read = node.now().saturating_add(node.election_timeouts(CATCH_UP_TIMEOUTS));
+        self.runs.push(DryRun { request, version, stage: Stage::CatchingUp, last_read });
     }
 
-    /// Replies to a read, unless it is that of a dry run, which then continues.
-    pub(crate) fn reply_to_read(&mut self, request: RequestId, outcome: Outcome) {
-        let active = self.active_version();
-        let Some(run) = self.dry_runs.iter_mut().find(|run| run.request == request) else {
-            return self.effects.reply(request, outcome);
+    /// Replies to a read, unless it is that of a dry run, which then continues. `active` is the active version.
+    pub(super) fn on_read(
+        &mut self,
+        node: &Node<impl Storage>,
+        Reply { request, outcome }: Reply,
+        active: u32,
+        effects: &mut Effects,
+    ) {
+        let Some(run) = self.runs.iter_mut().find(|run| run.request == request) else {
+            return effects.reply(request, outcome);
         };
         // A server that was behind may have found the activation in its log.
         let outcome = if run.version <= active { Outcome::Done } else { outcome };
         match outcome {
             Outcome::Readable { .. } => run.stage = Stage::Ready,
             // An operator often activates just after the last restart, and so during an election.
-            Outcome::Refused(refusal) if self.node.now() < run.last_read && may_pass(refusal) => {
+            Outcome::Refused(refusal) if node.now() < run.last_read && may_pass(refusal) => {
                 run.stage = Stage::Refused(refusal);
             }
             outcome => {
-                self.dry_runs.retain(|run| run.request != request);
-                self.effects.reply(request, outcome);
+                self.runs.retain(|run| run.request != request);
+                effects.reply(request, outcome);
             }
         }
     }
 
-    /// Repeats the reads that were refused.
-    pub(crate) fn tick_dry_runs(&mut self) {
+    /// Returns the requests whose reads were refused, and must be repeated.
+    pub(super) fn tick(&mut self) -> Vec<RequestId> {
         let mut requests = Vec::new();
-        for run in self.dry_runs.iter_mut().filter(|run| matches!(run.stage, Stage::Refused(_))) {
+        for run in self.runs.iter_mut().filter(|run| matches!(run.stage, Stage::Refused(_))) {
             run.stage = Stage::CatchingUp;
             requests.push(run.request);
         }
-        requests.into_iter().for_each(|request| self.read(request));
+        requests
     }
 
     /// Ends the dry runs that their callers have cancelled, or all of them after a halt. A running task continues.
-    pub(crate) fn end_dry_runs(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
-        let ended: Vec<DryRun> = self.dry_runs.extract_if(.., |run| is_cancelled(run.request)).collect();
-        for DryRun { request, version, stage, .. } in ended {
-            // The caller may use the id again, so its read must not reply later.
-            self.reads.forget(request);
+    /// Returns their requests, whose reads must not reply later.
+    pub(super) fn end(
+        &mut self,
+        node: &Node<impl Storage>,
+        is_cancelled: impl Fn(RequestId) -> bool,
+        effects: &mut Effects,
+    ) -> Vec<RequestId> {
+        let mut ended = Vec::new();
+        for DryRun { request, version, stage, .. } in self.runs.extract_if(.., |run| is_cancelled(run.request)) {
+            ended.push(request);
             let outcome = match stage {
-                _ if self.node.is_halted() => Outcome::Refused(Refusal::Halted),
+                _ if node.is_halted() => Outcome::Refused(Refusal::Halted),
                 Stage::CatchingUp => Outcome::Refused(Refusal::Cancelled),
                 Stage::Refused(refusal) => Outcome::Refused(refusal),
                 Stage::Ready | Stage::Running => blocked(version, "it has not ended in time: raise the timeout".into()),
             };
-            self.effects.reply(request, outcome);
+            effects.reply(request, outcome);
         }
+        ended
     }
 
     /// Whether a dry run waits for the state machine. No snapshot becomes due meanwhile, or it could wait forever.
-    pub(crate) fn is_dry_run_ready(&self) -> bool {
-        self.dry_runs.iter().any(|run| run.stage == Stage::Ready)
+    pub(super) fn is_ready(&self) -> bool {
+        self.runs.iter().any(|run| run.stage == Stage::Ready)
     }
 
-    /// Returns the version of the dry run that the next task performs, if one can begin.
-    pub(super) fn begin_dry_run(&mut self) -> Option<u32> {
-        let position = self.dry_runs.iter().position(|run| run.stage == Stage::Ready)?;
-        if self.has_snapshot_work() {
-            return None;
-        }
-        let run = self.dry_runs.get_mut(position)?;
+    /// Returns the version of the dry run that the next task performs, if one is ready.
+    pub(super) fn start_next(&mut self) -> Option<u32> {
+        let run = self.runs.iter_mut().find(|run| run.stage == Stage::Ready)?;
         run.stage = Stage::Running;
         Some(run.version)
     }
 
     /// Replies to the running dry run, unless it was cancelled.
-    pub(super) fn finish_dry_run(&mut self, version: u32, report: DryRunReport) {
+    pub(super) fn finish(&mut self, version: u32, report: DryRunReport, effects: &mut Effects) {
         let outcome = match (report.failure, &report.fault) {
             (Some(reason), _) => {
                 mark!(DryRunFailed);
-                self.effects.notice(Notice::DryRunFailed { version, reason: reason.clone() });
+                effects.notice(Notice::DryRunFailed { version, reason: reason.clone() });
                 blocked(version, reason)
             }
             (None, Some(_)) => Outcome::Refused(Refusal::Halted),
             (None, None) => Outcome::Done,
         };
-        let running = self.dry_runs.extract_if(.., |run| run.stage == Stage::Running).next();
+        let running = self.runs.extract_if(.., |run| run.stage == Stage::Running).next();
         if let Some(run) = running {
-            self.effects.reply(run.request, outcome);
+            effects.reply(run.request, outcome);
         }
         if let Some(fault) = report.fault {
-            self.effects.halt_node(fault);
+            effects.halt_node(fault);
         }
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! * it has not changed for [`QUIET_TIMEOUTS`], or
 //! * the first change is older than [`UNRECORDED_TIMEOUTS`], or
-//! * the log has passed a multiple of [`state_digest_every`](crate::replica::Limits::state_digest_every).
+//! * the log has passed a multiple of [`state_digest_every`](Limits::state_digest_every).
 //!
 //! A digest may read the whole state. It is therefore a task of its own, after which the leader pauses [`PAUSE_FACTOR`]
 //! times as long. Only a server that *needs* a digest entry ends that pause: it stops, has a dispute, or has an
@@ -17,12 +17,11 @@
 
 use alloc::collections::BTreeSet;
 
-use super::digests::DigestProgress;
-use crate::replica::Replica;
-use crate::replica::request::Outcome;
-use crate::traits::state_machine::StateMachine;
+use super::digests::{DigestProgress, OwnDigests};
+use crate::node::Node;
+use crate::replica::effects::Effects;
+use crate::replica::request::Limits;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::message::StateReport;
@@ -32,7 +31,11 @@ use crate::types::{Digest, LogIndex, NodeId};
 
 /// The state of the comparisons on this server. All times are ticks.
 #[derive(Debug, Default)]
-pub(crate) struct Comparisons {
+pub(super) struct Comparisons {
+    /// See [`Limits::state_digest_every`]. `None` if the servers don't compare their states.
+    every: Option<u64>,
+    /// Whether the state is in a database.
+    is_durable: bool,
     /// A copy of the state machine's progress, as of the last finished task.
     progress: DigestProgress,
     /// The entries whose digests the leader has asked for, and that this server has yet to compute.
@@ -59,113 +62,128 @@ pub(crate) struct Comparisons {
     waited: u64,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+impl Comparisons {
+    pub(super) fn new(limits: &Limits, is_durable: bool) -> Self {
+        Self { every: limits.state_digest_every.filter(|_| limits.compares_states()), is_durable, ..Self::default() }
+    }
+
     /// Asks the cluster to record a digest that covers all commands in this server's log, unless there is one. The next
     /// start checks its replay against it.
-    pub(in crate::replica) fn request_digest_entry(&mut self) {
-        self.comparisons.stops_after = self.node.log().last().index;
-        self.comparisons.waited = 0;
-        self.ask_for_digest_entry();
+    pub(super) fn request_digest_entry(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        self.stops_after = node.log().last().index;
+        self.waited = 0;
+        self.ask_for_digest_entry(node, effects);
     }
 
     /// Whether this server waits for the [digest entry](Self::request_digest_entry) for its state. It gives up after
     /// three election timeouts, not counting the time in which its state machine works.
-    pub(in crate::replica) fn awaits_digest_entry(&self) -> bool {
-        self.lacks_digest_entry() && self.comparisons.waited < self.node.election_timeouts(WAIT_TIMEOUTS)
+    pub(super) fn awaits_digest_entry(&self, node: &Node<impl Storage>, is_blocked: bool) -> bool {
+        self.lacks_digest_entry(node, is_blocked) && self.waited < node.election_timeouts(WAIT_TIMEOUTS)
     }
 
     /// Returns the refusal for all requests while the servers have different states, and none has a majority. This
     /// server then refuses reads and writes, and the caller must not read its state machine.
-    pub(in crate::replica) fn dispute(&self) -> Option<Refusal> {
-        self.comparisons.progress.disputed.map(|index| Refusal::StatesDiffer { index })
-    }
-
-    /// Returns the entry that must be applied before the caller may read the state machine. Until then, the replay is
-    /// not checked against the last digest in the log (fault A1), or has not reached the last restore or forced
-    /// recovery (fault K2).
-    pub(in crate::replica) fn replay_end(&self) -> LogIndex {
-        self.recorded_at_start.0.max(self.last_recovery)
+    pub(super) fn dispute(&self) -> Option<Refusal> {
+        self.progress.disputed.map(|index| Refusal::StatesDiffer { index })
     }
 
     /// Counts the wait for a digest entry, and regularly repeats the open requests, whose messages may be lost.
-    pub(crate) fn tick_comparisons(&mut self) {
+    pub(super) fn tick(
+        &mut self,
+        node: &Node<impl Storage>,
+        is_blocked: bool,
+        is_working: bool,
+        effects: &mut Effects,
+    ) {
         // The time in which a task has the state machine does not count: a long replay or digest is progress.
-        if self.lacks_digest_entry() && !self.is_machine_away() {
-            self.comparisons.waited = self.comparisons.waited.saturating_add(1);
+        if self.lacks_digest_entry(node, is_blocked) && !is_working {
+            self.waited = self.waited.saturating_add(1);
         }
 
-        let retry_ticks = self.node.election_timeouts(1).div_ceil(ATTEMPTS_PER_TIMEOUT);
-        if self.node.now().is_multiple_of(retry_ticks) {
-            if let Some((index, _)) = self.open_comparison() {
-                self.ask_for_digests(index);
+        let retry_ticks = node.election_timeouts(1).div_ceil(ATTEMPTS_PER_TIMEOUT);
+        if node.now().is_multiple_of(retry_ticks) {
+            if let Some((index, _)) = self.open_comparison(node) {
+                self.ask_for_digests(node, index, effects);
             }
-            self.ask_for_digest_entry();
+            self.ask_for_digest_entry(node, effects);
         }
     }
 
     /// Begins a routine comparison, if this server leads and one of the conditions at the top of this file holds.
-    pub(crate) fn begin_comparison_if_due(&mut self) {
-        let Comparisons { progress, pause_end, first_change, last_change, latest, .. } = self.comparisons;
+    pub(super) fn begin_if_due(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        let Self { progress, pause_end, first_change, last_change, latest, .. } = *self;
         // The last entry that needs no further comparison: it is recorded, or the current comparison may still record
         // it.
         let covered = match latest {
-            Some((index, _)) if !self.is_comparison_outdated() => index.max(progress.recorded),
+            Some((index, _)) if !self.is_comparison_outdated(node) => index.max(progress.recorded),
             _ => progress.recorded,
         };
         let has_new_state = progress.changed.max(progress.loaded) > covered;
-        if !has_new_state || self.node.now() < pause_end {
+        if !has_new_state || node.now() < pause_end {
             return;
         }
 
-        let interval = |index: LogIndex| self.limits.state_digest_every.and_then(|every| index.0.checked_div(every));
-        let has_passed_multiple = interval(self.node.log().last().index) > interval(covered);
-        let is_quiet = self.node.is_older(last_change, QUIET_TIMEOUTS);
-        let has_old_change = first_change.is_some_and(|first| self.node.is_older(first, UNRECORDED_TIMEOUTS));
+        let interval = |index: LogIndex| self.every.and_then(|every| index.0.checked_div(every));
+        let has_passed_multiple = interval(node.log().last().index) > interval(covered);
+        let is_quiet = node.is_older(last_change, QUIET_TIMEOUTS);
+        let has_old_change = first_change.is_some_and(|first| node.is_older(first, UNRECORDED_TIMEOUTS));
         let is_due = has_passed_multiple || is_quiet || has_old_change;
-        if is_due && self.has_comparison_ended() {
-            self.begin_comparison();
+        if is_due && self.has_comparison_ended(node) {
+            self.begin_comparison(node, effects);
         }
     }
 
     /// Handles the request of a member that needs a digest entry for the entry at `index`, or a later one. Begins a
     /// comparison unless the current one will provide that.
-    pub(crate) fn on_ask_digest_entry(&mut self, index: LogIndex) {
-        let Comparisons { progress, latest, pause_end, .. } = self.comparisons;
-        let last = self.node.log().last().index;
+    pub(super) fn on_ask_digest_entry(&mut self, node: &Node<impl Storage>, index: LogIndex, effects: &mut Effects) {
+        let Self { progress, latest, pause_end, .. } = *self;
+        let last = node.log().last().index;
         // A comparison that has failed is repeated only after the pause, unless a dispute blocks all clients meanwhile.
-        let may_repeat = self.is_comparison_outdated() && (progress.disputed.is_some() || self.node.now() >= pause_end);
+        let may_repeat = self.is_comparison_outdated(node) && (progress.disputed.is_some() || node.now() >= pause_end);
         // The first comparison for this entry does not wait for the pause.
         let is_first_comparison = latest.is_none_or(|(asked, _)| asked < index);
         // A comparison is about the end of this log, so it could not cover a later entry.
-        let can_help = index > self.last_recorded() && index <= last;
+        let can_help = index > self.last_recorded(node) && index <= last;
         if (may_repeat || is_first_comparison) && can_help {
-            self.begin_comparison();
+            self.begin_comparison(node, effects);
         }
     }
 
     /// Handles the leader's request for the digest after the entry at `index`. A task computes it once that entry is
     /// applied.
-    pub(crate) fn on_ask_digest(&mut self, from: NodeId, index: LogIndex) {
+    pub(super) fn on_ask_digest(
+        &mut self,
+        node: &Node<impl Storage>,
+        from: NodeId,
+        index: LogIndex,
+        effects: &mut Effects,
+    ) {
         // The request is from a former leader, or its comparison has ended.
-        if self.node.leader() != Some(from) || index <= self.comparisons.progress.recorded {
+        if node.leader() != Some(from) || index <= self.progress.recorded {
             return;
         }
 
         // The leader repeats its request until the comparison ends. The report is then sent again, without a second
         // digest.
-        if let Some(report) = self.comparisons.last_report.filter(|report| report.digest.index == index) {
-            self.handle(Event::StateDigested(StateReport { is_disputed: self.dispute().is_some(), ..report }));
-        } else if self.comparisons.asked.len() < ASKED_MAX {
-            self.comparisons.asked.insert(index);
+        if let Some(report) = self.last_report.filter(|report| report.digest.index == index) {
+            effects.tell_node(Event::StateDigested(StateReport { is_disputed: self.dispute().is_some(), ..report }));
+        } else if self.asked.len() < ASKED_MAX {
+            self.asked.insert(index);
         }
     }
 
     /// Handles the leader's request for the whole digest after the entry at `index`. The first request orders the
     /// digest, and a repetition gets the response once a task has computed it.
-    pub(crate) fn on_ask_whole_digest(&mut self, from: NodeId, index: LogIndex) {
-        let Comparisons { asked, whole_asked, whole, .. } = &mut self.comparisons;
+    pub(super) fn on_ask_whole_digest(
+        &mut self,
+        node: &Node<impl Storage>,
+        from: NodeId,
+        index: LogIndex,
+        effects: &mut Effects,
+    ) {
+        let Self { asked, whole_asked, whole, .. } = self;
         // The request is from a former leader, or from an earlier check.
-        if self.node.leader() != Some(from) || Some(index) < *whole_asked {
+        if node.leader() != Some(from) || Some(index) < *whole_asked {
             return;
         }
 
@@ -177,26 +195,24 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
         } else if !asked.contains(&index) {
             // Without a digest, `next_digest` has dropped the request, because the state had passed the entry.
-            self.effects.send(from, Content::WholeDigest(index, *whole));
+            effects.send(from, Content::WholeDigest(index, *whole));
         }
     }
 
     /// Drops the comparison and the requests of the previous leader.
-    pub(crate) fn forget_comparisons(&mut self) {
-        self.comparisons.latest = None;
-        self.comparisons.asked.clear();
-        self.comparisons.whole_asked = None;
+    pub(super) fn on_leader_changed(&mut self, node: &Node<impl Storage>) {
+        self.latest = None;
+        self.asked.clear();
+        self.whole_asked = None;
         // A new leader gets the whole time to record a digest.
-        if self.node.leader().is_some() {
-            self.comparisons.waited = 0;
+        if node.leader().is_some() {
+            self.waited = 0;
         }
     }
 
-    /// Returns the next entry after which the state machine must compute a digest. `None` if there is none, or while a
-    /// task runs.
-    pub(super) fn next_digest(&mut self) -> Option<LogIndex> {
-        let digests = self.applier.as_ref()?.digests.as_ref()?;
-        let asked = &mut self.comparisons.asked;
+    /// Returns the next entry after which the state machine must compute a digest.
+    pub(super) fn next_digest(&mut self, digests: &OwnDigests) -> Option<LogIndex> {
+        let asked = &mut self.asked;
         // A request may arrive after a later batch was applied. The state that it asks for no longer exists.
         while asked.first().is_some_and(|index| digests.has_passed(*index)) {
             asked.pop_first();
@@ -205,72 +221,67 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Notes the beginning of a digest, whose duration decides the next pause.
-    pub(super) const fn begin_digest(&mut self) {
-        self.comparisons.digest_began = self.node.now();
+    pub(super) fn begin_digest(&mut self, node: &Node<impl Storage>) {
+        self.digest_began = node.now();
     }
 
     /// Passes a computed digest to the node, which reports it to the leader, and begins the pause. `whole` has both
     /// halves, also during an upgrade.
-    pub(super) fn finish_digest(&mut self, report: StateReport, whole: Digest) {
-        let now = self.node.now();
-        let ticks = now.saturating_sub(self.comparisons.digest_began);
+    pub(super) fn finish_digest(
+        &mut self,
+        node: &Node<impl Storage>,
+        report: StateReport,
+        whole: Digest,
+        effects: &mut Effects,
+    ) {
+        let now = node.now();
+        let ticks = now.saturating_sub(self.digest_began);
         // A task that is shorter than a tick includes one with a probability in proportion to its time. So the pause is
         // also long enough for those, on average.
         if ticks > 0 {
-            self.comparisons.pause_end = now.saturating_add(ticks.saturating_add(1).saturating_mul(PAUSE_FACTOR));
+            self.pause_end = now.saturating_add(ticks.saturating_add(1).saturating_mul(PAUSE_FACTOR));
         }
 
-        if self.comparisons.whole_asked == Some(report.digest.index) {
-            self.comparisons.whole = Some(whole);
+        if self.whole_asked == Some(report.digest.index) {
+            self.whole = Some(whole);
         }
-        self.comparisons.asked.remove(&report.digest.index);
-        self.comparisons.last_report = Some(report);
-        self.effects.tell_node(Event::StateDigested(report));
+        self.asked.remove(&report.digest.index);
+        self.last_report = Some(report);
+        effects.tell_node(Event::StateDigested(report));
     }
 
     /// Copies the progress from the state machine, and reacts to changes of the state and to disputes. Call this at the
     /// start, and after each task.
-    pub(crate) fn update_digest_progress(&mut self) {
-        let Some(digests) = self.applier.as_ref().and_then(|applier| applier.digests.as_ref()) else { return };
-        let progress = digests.progress;
-        let before = core::mem::replace(&mut self.comparisons.progress, progress);
+    pub(super) fn update(&mut self, node: &Node<impl Storage>, progress: DigestProgress, effects: &mut Effects) {
+        let before = core::mem::replace(&mut self.progress, progress);
 
         if progress.recorded > before.recorded {
-            self.comparisons.first_change = None;
+            self.first_change = None;
         }
 
         // A change counts only if no digest entry covers it yet. In a replay, one often does.
         if progress.changed > before.changed.max(progress.recorded) {
-            self.comparisons.last_change = self.node.now();
-            self.comparisons.first_change.get_or_insert(self.node.now());
+            self.last_change = node.now();
+            self.first_change.get_or_insert(node.now());
         }
 
         if progress.disputed != before.disputed {
-            self.effects.notice(progress.disputed.map_or(Notice::DisputeEnded, |index| Notice::Dispute { index }));
-        }
-        if let Some(refusal) = self.dispute() {
-            // The replies that the caller has not taken yet come from a state that may be wrong. The commands are
-            // committed, so they cannot be refused.
-            self.revoke_reads(refusal);
-            for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Applied { .. })) {
-                reply.outcome = Outcome::Unknown;
-            }
+            effects.notice(progress.disputed.map_or(Notice::DisputeEnded, |index| Notice::Dispute { index }));
         }
     }
 
     /// Whether this server has a reason to wait for a digest entry.
-    fn lacks_digest_entry(&self) -> bool {
+    fn lacks_digest_entry(&self, node: &Node<impl Storage>, is_blocked: bool) -> bool {
         // A server that stops must first apply its log, to find out whether that changes the state.
-        let is_lacking =
-            self.needed_digest_entry().is_some() || self.node.last_applied() < self.comparisons.stops_after;
+        let is_lacking = self.needed_digest_entry().is_some() || node.last_applied() < self.stops_after;
         // In these cases, a wait would probably only end with its timeout.
-        let is_stuck = self.dispute().is_some() || self.node.is_halted() || self.blocked_at().is_some();
-        is_lacking && self.limits.compares_states() && !is_stuck
+        let is_stuck = self.dispute().is_some() || node.is_halted() || is_blocked;
+        is_lacking && self.every.is_some() && !is_stuck
     }
 
     /// Returns the entry that a new digest entry must cover for this server, or `None` if it needs none.
     fn needed_digest_entry(&self) -> Option<LogIndex> {
-        let DigestProgress { loaded, restored, changed, replayed, recorded, disputed } = self.comparisons.progress;
+        let DigestProgress { loaded, restored, changed, replayed, recorded, disputed } = self.progress;
         // Only a new digest entry ends a dispute, so the index must be after the last recorded one.
         if let Some(disputed) = disputed {
             return Some(disputed.max(recorded.next()));
@@ -278,67 +289,67 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // A database may have changed while the server was down. A state in memory is unverified only if it came from
         // another server: a server's own snapshot has a digest.
-        let unverified = if self.facts.is_durable { loaded } else { restored };
+        let unverified = if self.is_durable { loaded } else { restored };
         // The next start checks its replay against a digest of the changes before the stop.
-        let changed_before_stop = changed.min(self.comparisons.stops_after);
+        let changed_before_stop = changed.min(self.stops_after);
         let needed = replayed.max(unverified).max(changed_before_stop);
         if needed > recorded { Some(needed) } else { None }
     }
 
     /// Asks the leader, which may be this server, for the digest entry that this server needs.
-    fn ask_for_digest_entry(&mut self) {
-        if self.node.is_halted() {
+    fn ask_for_digest_entry(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        if node.is_halted() {
             return;
         }
         let Some(index) = self.needed_digest_entry() else { return };
-        let Some(leader) = self.node.leader() else { return };
-        self.effects.send(leader, Content::AskDigestEntry(index));
+        let Some(leader) = node.leader() else { return };
+        effects.send(leader, Content::AskDigestEntry(index));
     }
 
     /// Begins a comparison for the last entry of the log. Does nothing unless this server leads.
-    fn begin_comparison(&mut self) {
+    fn begin_comparison(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
         // A new leader first applies the entries of earlier terms, which may contain a digest entry; index 0 asks for
         // no entry beyond those. With a full disk, it could not record the result.
-        if self.node.has_applied_as_leader(LogIndex(0)) && self.node.has_free_space() {
-            let index = self.node.log().last().index;
-            self.comparisons.latest = Some((index, self.node.now()));
-            self.comparisons.first_change = None;
-            self.ask_for_digests(index);
+        if node.has_applied_as_leader(LogIndex(0)) && node.has_free_space() {
+            let index = node.log().last().index;
+            self.latest = Some((index, node.now()));
+            self.first_change = None;
+            self.ask_for_digests(node, index, effects);
         }
     }
 
     /// Asks all members, including this leader, for their digests after the entry at `index`.
-    fn ask_for_digests(&mut self, index: LogIndex) {
-        if self.node.as_leader().is_some() {
-            for to in self.node.follower_ids().chain([self.node.id()]) {
-                self.effects.send(to, Content::AskDigest(index));
+    fn ask_for_digests(&mut self, node: &Node<impl Storage>, index: LogIndex, effects: &mut Effects) {
+        if node.as_leader().is_some() {
+            for to in node.follower_ids().chain([node.id()]) {
+                effects.send(to, Content::AskDigest(index));
             }
         }
     }
 
     /// Returns the entry and the beginning of the last comparison, if its result is not recorded yet.
-    fn open_comparison(&self) -> Option<(LogIndex, u64)> {
-        self.comparisons.latest.filter(|(index, _)| *index > self.last_recorded())
+    fn open_comparison(&self, node: &Node<impl Storage>) -> Option<(LogIndex, u64)> {
+        self.latest.filter(|(index, _)| *index > self.last_recorded(node))
     }
 
     /// Whether the comparison has no result, and may never get one: a server may have passed its entry.
-    fn is_comparison_outdated(&self) -> bool {
-        self.open_comparison().is_some_and(|(index, _)| index < self.node.log().last().index)
-            && self.has_comparison_ended()
+    fn is_comparison_outdated(&self, node: &Node<impl Storage>) -> bool {
+        self.open_comparison(node).is_some_and(|(index, _)| index < node.log().last().index)
+            && self.has_comparison_ended(node)
     }
 
     /// Whether the last comparison has a result, or has timed out. It does not end before the leader's own digest,
     /// because the pause is only known after that.
-    fn has_comparison_ended(&self) -> bool {
-        self.comparisons.asked.is_empty()
-            && self.open_comparison().is_none_or(|(_, began)| self.node.is_older(began, COMPARISON_TIMEOUTS))
+    fn has_comparison_ended(&self, node: &Node<impl Storage>) -> bool {
+        self.asked.is_empty()
+            && self.open_comparison(node).is_none_or(|(_, began)| node.is_older(began, COMPARISON_TIMEOUTS))
     }
 
     /// The last entry whose digest is recorded. Includes the digest entries that this leader has appended, but not
     /// applied yet.
-    fn last_recorded(&self) -> LogIndex {
-        let decided = self.node.as_leader().map(|leader| leader.state_digests.last_decided);
-        self.comparisons.progress.recorded.max(decided.unwrap_or_default())
+    fn last_recorded(&self, node: &Node<impl Storage>) -> LogIndex {
+        let decided = node.as_leader().map(|leader| leader.state_digests.last_decided);
+        self.progress.recorded.max(decided.unwrap_or_default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Calls the state machine: applies committed entries to it, restores snapshots, and computes its digest.
 //!
-//! The [`Applier`] owns the state machine, and moves to another thread with each task (`machine_task.rs`). It has no
+//! The [`Applier`] owns the state machine, and moves to another thread with each task (`task.rs`). It has no
 //! access to the node or the log. The replica has therefore decided beforehand which batches apply, and passes that
 //! along in each [`CommittedEntry`].
 //!
@@ -12,24 +12,23 @@
 
 use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::decoding::{check_version, needs_of_entry};
 use super::digests::OwnDigests;
 use super::panics::{catch_inspection, catch_panic};
-use crate::replica::disk::free_space::length_of;
+use crate::replica::chunks::{ReadChunk, read_snapshot};
+use crate::replica::decoding::{check_version, needs_of_entry};
+use crate::replica::request::Requests;
 use crate::replica::request::{Outcome, Reply};
-use crate::replica::writes::own::Requests;
 use crate::traits::snapshot_stream::SnapshotReader;
 use crate::traits::state_machine::{CheckCommand, MachineUsage, Position, StateMachine};
 use crate::types::entry::apply_state::{AdmittedBatch, ApplyState};
 use crate::types::entry::batch::Commands;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
-use crate::types::error::{DatabaseError, Fault, Refusal, RestoreError, StorageError};
+use crate::types::error::{DatabaseError, Fault, Refusal, RestoreError};
 use crate::types::event::Event;
 use crate::types::message::{SnapshotMeta, StateDigest};
 use crate::types::version::Versions;
@@ -421,32 +420,4 @@ impl<M: StateMachine> Applier<M> {
             Err(RestoreFault::Fatal(Fault::SnapshotDigest { index }))
         }
     }
-}
-
-/// A function that returns the bytes of a snapshot from an offset on, and no bytes at its end.
-pub(crate) type ReadChunk<'a> = &'a mut dyn FnMut(u64) -> Result<Bytes, StorageError>;
-
-/// Passes a snapshot to `consume`, and returns its result. An error of the storage has precedence: it is the outer
-/// error, so that a failed read is not taken for an invalid snapshot.
-pub(crate) fn read_snapshot(
-    read: ReadChunk<'_>,
-    position: &[u8],
-    consume: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError>,
-) -> Result<Result<(), RestoreError>, StorageError> {
-    let mut offset = 0_u64;
-    let mut failure = None;
-    let next_chunk = || match read(offset) {
-        Ok(chunk) => {
-            offset = offset.saturating_add(length_of(chunk.len()));
-            Ok(chunk)
-        }
-        Err(error) => {
-            // The reader can only pass on a text, so the error itself is kept here.
-            let what = error.to_string();
-            failure = Some(error);
-            Err(RestoreError::new(what))
-        }
-    };
-    let result = consume(&mut SnapshotReader::new(next_chunk).with_position(position));
-    failure.map_or(Ok(result), Err)
 }

@@ -15,18 +15,15 @@ use core::fmt;
 
 use super::applier::Applier;
 use super::panics::catch;
-use crate::replica::Replica;
 use crate::traits::snapshot_stream::{FrozenState, SnapshotError, SnapshotWriter};
 use crate::traits::state_machine::StateMachine;
-use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::message::SnapshotMeta;
 
 /// The backups of one replica.
 #[derive(Debug, Default)]
-pub(crate) struct Backups {
+pub(super) struct Backups {
     /// The backups that wait for a task to capture the state.
-    pub(crate) waiting: VecDeque<BackupReceiver>,
+    waiting: VecDeque<BackupReceiver>,
     /// Each captured state holds a clone until it's encoded or dropped.
     frozen: Arc<()>,
 }
@@ -52,7 +49,26 @@ struct CountedState {
 }
 
 impl Backups {
-    fn has_frozen_state(&self) -> bool {
+    pub(super) fn request(&mut self, receiver: BackupReceiver) {
+        self.waiting.push_back(receiver);
+    }
+
+    /// Drops the waiting backups, whose receivers then learn that they have failed.
+    pub(super) fn cancel(&mut self) {
+        self.waiting.clear();
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns the capture for the oldest waiting backup. It fails without a description of the state.
+    pub(super) fn capture(&mut self, meta: Option<SnapshotMeta>) -> Option<Box<BackupCapture>> {
+        let receiver = self.waiting.pop_front()?;
+        Some(Box::new(BackupCapture { meta: meta?, receiver, frozen: self.frozen.clone() }))
+    }
+
+    pub(super) fn has_frozen_state(&self) -> bool {
         Arc::strong_count(&self.frozen) > 1
     }
 }
@@ -61,58 +77,6 @@ impl BackupReceiver {
     /// Wraps a function, which must not block.
     pub fn new(receive: impl FnOnce(SnapshotMeta, FrozenState) + Send + 'static) -> Self {
         Self(Box::new(receive))
-    }
-}
-
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether the state machine provides [its own state for backups](StateMachine::backup).
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn has_backup_state(&self) -> bool {
-        self.facts.has_backup_state
-    }
-
-    /// Makes one of the next tasks pass that state to `receiver`. It includes all entries that are applied now.
-    #[doc(hidden)]
-    pub fn capture_backup(&mut self, receiver: BackupReceiver) {
-        if !self.node.is_halted() {
-            self.backups.waiting.push_back(receiver);
-        }
-    }
-
-    /// Whether a snapshot or a backup is in progress that has frozen the state, or is about to.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn has_frozen_state(&self) -> bool {
-        self.has_snapshot_work() || self.backups.has_frozen_state()
-    }
-
-    /// Keeps the snapshot and the log for a backup, as [`snapshot_chunk`](Self::snapshot_chunk) does.
-    #[doc(hidden)]
-    pub fn delay_compaction(&mut self) {
-        // Such a backup needs neither, and the request would make the database write a snapshot to the storage.
-        if self.facts.is_durable && self.facts.has_backup_state {
-            return;
-        }
-        // Reading any chunk keeps them for a while, so one byte is enough.
-        drop(self.snapshot_chunk(0, 1));
-    }
-
-    /// Whether a backup holds the one frozen state that a database may have.
-    pub(crate) fn is_database_in_backup(&self) -> bool {
-        self.facts.is_durable && self.backups.has_frozen_state()
-    }
-
-    /// Returns the capture for the task that begins now, if a backup is waiting and may begin.
-    pub(super) fn next_backup(&mut self) -> Option<Box<BackupCapture>> {
-        self.backups.waiting.front()?;
-        // While the server starts, its database may be ahead of the last applied entry, which describes the backup.
-        if self.facts.is_durable && (self.has_snapshot_work() || self.is_starting()) {
-            return None;
-        }
-        let receiver = self.backups.waiting.pop_front()?;
-        let frozen = self.backups.frozen.clone();
-        Some(Box::new(BackupCapture { meta: self.describe_state().ok()?, receiver, frozen }))
     }
 }
 

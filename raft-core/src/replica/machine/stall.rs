@@ -13,12 +13,10 @@
 //!
 //! A server that a panic has blocked is stalled too, and does not wait in step 3.
 
-use alloc::vec::Vec;
-
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
+use crate::types::entry::skip::ApplyStep;
 use crate::types::event::Event;
 use crate::types::message::Body;
 use crate::types::message::cluster_request::{Content, Health};
@@ -27,7 +25,9 @@ use crate::types::{LogIndex, NodeId};
 
 /// Measures the running task of the state machine.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct TaskTimer {
+pub(super) struct TaskTimer {
+    /// Whether a task has the state machine.
+    is_running: bool,
     /// The last applied entry after the task.
     last: LogIndex,
     /// The ticks since the task began. They also count after its end, so they only have a meaning while it runs.
@@ -40,86 +40,99 @@ pub(in crate::replica) struct TaskTimer {
     transfer_at: Option<u64>,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+impl TaskTimer {
     /// Starts to measure a task that applies the entries up to `last`.
-    pub(crate) fn start_task_timer(&mut self, last: LogIndex) {
-        self.task_timer = TaskTimer { last, ..TaskTimer::default() };
+    pub(super) fn start(&mut self, last: LogIndex) {
+        *self = Self { is_running: true, last, ..Self::default() };
+    }
+
+    pub(super) const fn stop(&mut self) {
+        self.is_running = false;
     }
 
     /// Whether the running task began before the last tick.
-    pub(in crate::replica) const fn has_task_seen_tick(&self) -> bool {
-        self.is_machine_away() && self.task_timer.ticks > 0
+    pub(super) const fn has_task_seen_tick(&self) -> bool {
+        self.is_running && self.ticks > 0
     }
 
     /// Whether the running task has taken too long, or a panic has blocked the state machine.
-    pub(in crate::replica) fn is_stalled(&self) -> bool {
-        let hangs = self.is_machine_away() && self.task_timer.ticks >= self.node.election_timeouts(STALL_TIMEOUTS);
-        hangs || self.blocked_at().is_some()
+    pub(super) fn is_stalled(&self, node: &Node<impl Storage>, blocked_at: Option<ApplyStep>) -> bool {
+        let hangs = self.is_running && self.ticks >= node.election_timeouts(STALL_TIMEOUTS);
+        hangs || blocked_at.is_some()
     }
 
     /// Whether a task has run for an election timeout. A leader then holds back forwarded writes (`writes/cost.rs`).
     ///
     /// A stalled state machine does not count: the followers continue without it.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.is_machine_away() && self.task_timer.ticks >= self.node.election_timeouts(1) && !self.is_stalled()
+    pub(super) fn is_behind(&self, node: &Node<impl Storage>, blocked_at: Option<ApplyStep>) -> bool {
+        self.is_running && self.ticks >= node.election_timeouts(1) && !self.is_stalled(node, blocked_at)
     }
 
     /// Advances the timer of the task. A stalled leader asks its followers for their health once per heartbeat
     /// interval.
-    pub(in crate::replica) fn tick_stall(&mut self) {
-        let is_leader = self.node.as_leader().is_some();
-        let task = &mut self.task_timer;
-        task.ticks = task.ticks.saturating_add(1);
-        task.leaderless_ticks = if self.node.leader().is_none() { task.leaderless_ticks.saturating_add(1) } else { 0 };
+    pub(super) fn tick(&mut self, node: &Node<impl Storage>, blocked_at: Option<ApplyStep>, effects: &mut Effects) {
+        let is_leader = node.as_leader().is_some();
+        self.ticks = self.ticks.saturating_add(1);
+        self.leaderless_ticks = if node.leader().is_none() { self.leaderless_ticks.saturating_add(1) } else { 0 };
         if is_leader {
-            task.leading_ticks = task.leading_ticks.saturating_add(1);
+            self.leading_ticks = self.leading_ticks.saturating_add(1);
         } else {
-            task.leading_ticks = 0;
-            task.transfer_at = None;
+            self.leading_ticks = 0;
+            self.transfer_at = None;
         }
 
-        let Some(leader) = self.node.as_leader() else { return };
-        if !self.is_stalled() || !self.node.is_heartbeat_due() {
+        if !is_leader || !self.is_stalled(node, blocked_at) || !node.is_heartbeat_due() {
             return;
         }
-        let followers: Vec<NodeId> = leader.followers().iter().map(|(id, _)| *id).collect();
-        let token = self.effects.next_token();
-        for to in followers {
-            self.effects.send(to, Content::AskHealth(token));
+        let token = effects.next_token();
+        for to in node.follower_ids() {
+            effects.send(to, Content::AskHealth(token));
         }
     }
 
     /// Transfers the leadership of a stalled server to `target`, if its report shows that it has applied the entry at
     /// which this server is stuck.
-    pub(in crate::replica) fn transfer_if_overtaken(&mut self, target: NodeId, health: &Health) {
-        let panicked_at = self.blocked_at().map(|step| step.index);
-        let stuck_at = panicked_at.unwrap_or(self.task_timer.last);
-        let is_overtaken = self.is_stalled() && health.applied.is_some_and(|applied| applied >= stuck_at);
-        if !is_overtaken || self.node.transfer_refusal(target).is_some() {
+    pub(super) fn transfer_if_overtaken(
+        &mut self,
+        node: &Node<impl Storage>,
+        target: NodeId,
+        health: &Health,
+        blocked_at: Option<ApplyStep>,
+        effects: &mut Effects,
+    ) {
+        let panicked_at = blocked_at.map(|step| step.index);
+        let stuck_at = panicked_at.unwrap_or(self.last);
+        let is_overtaken =
+            self.is_stalled(node, blocked_at) && health.applied.is_some_and(|applied| applied >= stuck_at);
+        if !is_overtaken || node.transfer_refusal(target).is_some() {
             return;
         }
 
         // The first such report sets the time of the transfer. A slow command may be just about to finish here too, so
         // the task gets the same time again. After a panic, waiting does not help.
-        let pause = self.node.election_timeouts(STALL_TIMEOUTS);
-        let task = &mut self.task_timer;
-        let first_due = if panicked_at.is_some() { 0 } else { task.leading_ticks.saturating_mul(2) };
-        let due = *task.transfer_at.get_or_insert(first_due);
-        if task.leading_ticks < due {
+        let pause = node.election_timeouts(STALL_TIMEOUTS);
+        let first_due = if panicked_at.is_some() { 0 } else { self.leading_ticks.saturating_mul(2) };
+        let due = *self.transfer_at.get_or_insert(first_due);
+        if self.leading_ticks < due {
             return;
         }
 
         // A transfer may fail, and each attempt delays the writes of the followers. So the next one waits.
-        task.transfer_at = Some(task.leading_ticks.saturating_add(pause));
-        self.effects.notice(Notice::MachineStalled { target });
-        self.handle(Event::TransferLeadership(target));
+        self.transfer_at = Some(self.leading_ticks.saturating_add(pause));
+        effects.notice(Notice::MachineStalled { target });
+        effects.tell_node(Event::TransferLeadership(target));
     }
 
     /// Whether this server drops the message, because it is stalled and the message could make it a candidate.
-    pub(in crate::replica) fn declines_election(&self, body: &Body) -> bool {
+    pub(super) fn declines_election(
+        &self,
+        node: &Node<impl Storage>,
+        body: &Body,
+        blocked_at: Option<ApplyStep>,
+    ) -> bool {
         matches!(body, Body::TimeoutNow | Body::PreVoteResponse(..))
-            && self.is_stalled()
-            && self.task_timer.leaderless_ticks < self.node.election_timeouts(DECLINE_TIMEOUTS)
+            && self.is_stalled(node, blocked_at)
+            && self.leaderless_ticks < node.election_timeouts(DECLINE_TIMEOUTS)
     }
 }
 

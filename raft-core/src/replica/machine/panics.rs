@@ -8,7 +8,7 @@
 //! 2. The next run rebuilds the state, but stops before that entry. The server is *blocked*:
 //!    it refuses reads and writes, but still votes and replicates.
 //! 3. An operator requests to skip the step. The leader checks that no server has applied it, and appends a
-//!    [`SkipDecision`] (`apply/skips.rs`).
+//!    [`SkipDecision`] (`panics/skips.rs`).
 //! 4. Once that is committed, each server applies the entry without the step.
 //!
 //! A decision follows the entry that it is about. So a server tracks the decisions in its whole log, and does not apply
@@ -21,43 +21,51 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::machine_task::WaitingWork;
-use super::skips::PanicReports;
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::action::WriteOp;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic, SkipDecision, Skipped};
-use crate::types::error::{Fault, Refusal};
+use crate::types::error::Fault;
 use crate::types::message::StateDigest;
-use crate::types::message::cluster_request::ClusterRequest;
 use crate::types::notice::Notice;
 use crate::types::{Entry, LogIndex};
+use skips::PanicReports;
+
+mod skips;
 
 /// The panic that blocks this server, and the operators' decisions in its log.
 #[derive(Debug, Default)]
-pub(crate) struct Panics {
+pub(super) struct Panics {
     /// The panic that has ended the previous run. `Some` while this server is blocked.
-    pub(crate) blocking: Option<MachinePanic>,
+    blocking: Option<MachinePanic>,
     /// The step that the operator has decided to skip in advance.
-    pub(crate) skip: Option<ApplyStep>,
+    skip: Option<ApplyStep>,
     /// Whether the notice about that panic was queued.
     is_announced: bool,
     /// The decisions that follow the state with which this run has started, by the index of their own entries.
-    pub(crate) decisions: BTreeMap<LogIndex, SkipDecision>,
+    decisions: BTreeMap<LogIndex, SkipDecision>,
     /// A state digest in the log proves that a server has applied all entries up to this one.
-    pub(crate) applied_elsewhere: LogIndex,
-    pub(super) reports: PanicReports,
+    applied_elsewhere: LogIndex,
+    reports: PanicReports,
+}
+
+/// What a blocked server does next.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PanicProgress {
+    /// It continues to apply entries.
+    Unblocked,
+    /// It requests this skip, which the operator has decided on in advance.
+    RequestSkip(ApplyStep),
 }
 
 impl Panics {
-    pub(crate) fn new(blocking: Option<MachinePanic>, skip: Option<ApplyStep>) -> Self {
+    pub(super) fn new(blocking: Option<MachinePanic>, skip: Option<ApplyStep>) -> Self {
         Self { blocking, skip, ..Self::default() }
     }
 
     /// Keeps the decisions equal to those in the log. Call it for each write to the storage.
-    pub(crate) fn record_write(&mut self, write: &WriteOp) {
+    pub(super) fn record_write(&mut self, write: &WriteOp) {
         match write {
             WriteOp::Append { entries, .. } => entries.iter().for_each(|entry| self.record(entry)),
             WriteOp::Truncate(first) => self.decisions.retain(|index, _| index < first),
@@ -68,7 +76,7 @@ impl Panics {
     }
 
     /// Records an entry of the log, if it is a decision or a digest entry.
-    pub(crate) fn record(&mut self, entry: &Entry) {
+    pub(super) fn record(&mut self, entry: &Entry) {
         if let Some(decision) = SkipDecision::of(entry) {
             self.decisions.insert(entry.index, decision);
         } else if let Some(digest) = StateDigest::of_entry(entry) {
@@ -77,7 +85,7 @@ impl Panics {
     }
 
     /// Returns the index of the entry with the decision to skip this step, committed or not.
-    pub(crate) fn decided_at(&self, step: ApplyStep) -> Option<LogIndex> {
+    fn decided_at(&self, step: ApplyStep) -> Option<LogIndex> {
         self.skips().find(|(_, skipped)| *skipped == step).map(|(index, _)| index)
     }
 
@@ -114,87 +122,57 @@ impl Panics {
             SkipDecision::ResumeTimers => None,
         })
     }
-}
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The panic for which this server awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator. It
     /// refuses reads and writes meanwhile.
-    pub(crate) fn blocking_panic(&self) -> Option<&MachinePanic> {
-        self.panics.blocking.as_ref().filter(|_| !self.node.is_halted())
+    pub(super) fn blocking_panic(&self, node: &Node<impl Storage>) -> Option<&MachinePanic> {
+        self.blocking.as_ref().filter(|_| !node.is_halted())
     }
 
     /// The step before which this server waits for an operator, if it is blocked.
-    pub(crate) fn blocked_at(&self) -> Option<ApplyStep> {
-        self.blocking_panic().map(|panic| panic.step)
-    }
-
-    pub(crate) fn check_not_blocked(&self) -> Result<(), Refusal> {
-        self.blocked_at().map_or(Ok(()), |step| Err(Refusal::Panicked { step }))
+    pub(super) fn blocked_at(&self, node: &Node<impl Storage>) -> Option<ApplyStep> {
+        self.blocking_panic(node).map(|panic| panic.step)
     }
 
     /// Unblocks this server once it can continue, or halts it if that will never happen. Otherwise it announces the
     /// panic, once.
-    pub(crate) fn poll_panic(&mut self) {
-        let Some(panic) = self.blocking_panic().cloned() else { return };
+    pub(super) fn poll(&mut self, node: &Node<impl Storage>, effects: &mut Effects) -> Option<PanicProgress> {
+        let panic = self.blocking_panic(node)?.clone();
         let step = panic.step;
-        let decided_at = self.panics.decided_at(step);
+        let decided_at = self.decided_at(step);
         // A blocked server does not apply the entry, so only a snapshot can have taken its state past it.
-        let is_in_snapshot = step.index <= self.node.last_applied();
-        let is_skip_committed = decided_at.is_some_and(|index| index <= self.node.commit_index());
+        let is_in_snapshot = step.index <= node.last_applied();
+        let is_skip_committed = decided_at.is_some_and(|index| index <= node.commit_index());
 
         if is_in_snapshot || is_skip_committed {
-            self.panics.blocking = None;
-            self.await_replay();
-            self.effects.notice(Notice::Unblocked);
-        } else if decided_at.is_none() && step.index <= self.panics.applied_elsewhere {
+            self.blocking = None;
+            effects.notice(Notice::Unblocked);
+            return Some(PanicProgress::Unblocked);
+        }
+        if decided_at.is_none() && step.index <= self.applied_elsewhere {
             // Another server has applied the step, so the leader will not skip it. No decision will come, and the
             // entries that wait would fill the memory.
-            self.handle(Fault::PanickedOnApplied(panic).into());
-        } else if !self.panics.is_announced {
-            self.panics.is_announced = true;
-            self.effects.notice(Notice::Blocked(panic.into()));
-            if self.panics.skip == Some(step) {
-                self.request_unattended(ClusterRequest::Skip(step));
-                self.settle();
+            effects.tell_node(Fault::PanickedOnApplied(panic).into());
+        } else if !self.is_announced {
+            self.is_announced = true;
+            effects.notice(Notice::Blocked(panic.into()));
+            if self.skip == Some(step) {
+                return Some(PanicProgress::RequestSkip(step));
             }
         }
+        None
     }
 
-    /// Takes the next work of the state machine that needs no decision. Returns `None` if there is none.
-    pub(super) fn next_work(&mut self) -> Option<WaitingWork> {
-        // An entry must wait if it blocks this server, or if its decision is uncommitted: a new leader may still remove
-        // that decision.
-        let uncommitted = self.panics.skips().filter(|(index, _)| *index > self.node.commit_index());
-        let undecided = uncommitted.map(|(_, step)| step).chain(self.blocked_at()).map(|step| step.index).min();
-
-        match (self.waiting_work.front_mut()?, undecided) {
-            // The very next entry must wait. Only a received snapshot can overtake it, because that replaces the
-            // entries.
-            (WaitingWork::Apply { first, .. }, Some(undecided)) if undecided <= *first => {
-                self.waiting_work.pop_back_if(|work| matches!(work, WaitingWork::Restore(_)))
-            }
-            // The range is split: the entries before the undecided one are applied, and the others stay queued.
-            (WaitingWork::Apply { first, last }, Some(undecided)) if undecided <= *last => {
-                let decided = WaitingWork::Apply { first: *first, last: undecided.prev() };
-                *first = undecided;
-                Some(decided)
-            }
-            _ => self.waiting_work.pop_front(),
-        }
+    /// Whether the operator has decided in advance to skip this step.
+    pub(super) fn is_skip_planned(&self, step: ApplyStep) -> bool {
+        self.skip == Some(step)
     }
 
-    /// Returns the fault for a step that this server has applied, although it had to be skipped.
-    pub(super) fn skip_missed(&self, step: ApplyStep) -> Fault {
-        // If a database or a snapshot has the effect of the step, a restart alone does not undo it.
-        let is_stored = self.facts.is_durable || step.index <= self.node.log().snapshot_index();
-        Fault::SkipMissed { step, is_stored }
-    }
-
-    /// Queues a notice for each skipped step, except for the first `earlier` ones.
-    pub(super) fn announce_skips(&mut self, earlier: usize) {
-        for step in self.apply_state.skipped.steps.iter().skip(earlier) {
-            self.effects.notice(Notice::Skipped(*step));
-        }
+    /// Returns the first entry that must not be applied yet. An entry must wait if it blocks this server, or if its
+    /// decision is uncommitted: a new leader may still remove that decision.
+    pub(super) fn first_undecided(&self, node: &Node<impl Storage>) -> Option<LogIndex> {
+        let uncommitted = self.skips().filter(|(index, _)| *index > node.commit_index());
+        uncommitted.map(|(_, step)| step).chain(self.blocked_at(node)).map(|step| step.index).min()
     }
 }
 

@@ -8,7 +8,7 @@
 //! is complete. After a crash between the two, the next import recognizes the position, and replaces it.
 
 use super::database::StoredPosition;
-use super::decoding::check_version;
+use crate::replica::decoding::check_version;
 use crate::traits::snapshot_stream::FrozenState;
 use crate::traits::state_machine::{DatabaseContent, StateMachine};
 use crate::traits::storage::Storage;

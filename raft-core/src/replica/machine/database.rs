@@ -21,43 +21,40 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use super::applier::{Applier, RestoreFault};
-use super::decoding::check_version;
 use crate::node::Node;
-use crate::replica::Replica;
-use crate::replica::disk::free_space::length_of;
+use crate::replica::decoding::check_version;
+use crate::replica::request::length_of;
 use crate::traits::snapshot_stream::CHUNK_BYTES;
 use crate::traits::state_machine::{DatabaseContent, StateMachine};
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::entry::apply_state::ApplyState;
 use crate::types::error::{Fault, RestoreError, StartError};
-use crate::types::event::Event;
 use crate::types::message::SnapshotMeta;
 use crate::types::{Incarnation, LineageId, LogIndex, Term};
 
 /// The last entry that a state includes, and the log that it came from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StoredPosition {
-    pub(crate) index: LogIndex,
-    pub(crate) term: Term,
+pub(super) struct StoredPosition {
+    pub(super) index: LogIndex,
+    pub(super) term: Term,
     /// The random id of the disk that has the log.
     incarnation: Incarnation,
     /// The random id that all logs of one cluster share.
     lineage: LineageId,
     /// The size of the entries since the last compaction. It is stored, because a server that restarts often would
     /// otherwise never compact its log.
-    pub(crate) applied_bytes: usize,
-    pub(crate) apply_state: ApplyState,
+    pub(super) applied_bytes: usize,
+    pub(super) apply_state: ApplyState,
 }
 
 impl StoredPosition {
-    fn new<S: Storage>(node: &Node<S>, index: LogIndex, term: Term, apply_state: &ApplyState) -> Self {
+    pub(super) fn new<S: Storage>(node: &Node<S>, index: LogIndex, term: Term, apply_state: &ApplyState) -> Self {
         let incarnation = node.incarnation();
         let lineage = node.lineage();
         Self { index, term, incarnation, lineage, applied_bytes: 0, apply_state: apply_state.clone() }
     }
 
-    fn of_snapshot<S: Storage>(node: &Node<S>, meta: &SnapshotMeta) -> Self {
+    pub(super) fn of_snapshot<S: Storage>(node: &Node<S>, meta: &SnapshotMeta) -> Self {
         Self::new(node, meta.last_included_index, meta.last_included_term, &meta.apply_state)
     }
 
@@ -132,7 +129,7 @@ impl DatabaseContent {
 
 /// Brings the state machine to the newest state that this server has stored, and returns its position. Also returns the
 /// size of the snapshot in bytes if that was restored, and otherwise 0.
-pub(crate) fn load_state<S: Storage, M: StateMachine>(
+pub(super) fn load_state<S: Storage, M: StateMachine>(
     node: &Node<S>,
     applier: &mut Applier<M>,
 ) -> Result<(StoredPosition, u64), StartError> {
@@ -208,60 +205,6 @@ fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) ->
         database.commit(&position.to_bytes())?;
     }
     Ok(position)
-}
-
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Encodes the position after the entry that was admitted last, which has this index and term. Empty unless the
-    /// state is in a database.
-    pub(crate) fn position_after(&self, index: LogIndex, term: Term) -> Bytes {
-        if !self.facts.is_durable {
-            return Bytes::new();
-        }
-        let position = StoredPosition::new(&self.node, index, term, &self.apply_state);
-        StoredPosition { applied_bytes: self.compaction.applied_bytes, ..position }.to_bytes()
-    }
-
-    /// Encodes the position that a database stores when it restores this snapshot.
-    pub(crate) fn position_of_snapshot(&self, meta: &SnapshotMeta) -> Bytes {
-        StoredPosition::of_snapshot(&self.node, meta).to_bytes()
-    }
-
-    /// Tells the node which entries were applied before the restart, so that it can commit them without a leader.
-    ///
-    /// These are the last entry of the database, and the last one with a recorded digest. A digest entry proves that
-    /// the entry that it describes was applied, even if it is not committed itself. Each tick repeats the report until
-    /// they are committed, because the log may receive the database's entry only later.
-    pub(crate) fn report_stored(&mut self) {
-        for (index, term) in [self.stored, self.recorded_at_start] {
-            if index > self.node.commit_index() {
-                self.handle(Event::AppliedBeforeRestart(index, term));
-            }
-        }
-    }
-
-    /// Whether a database is ahead of the last applied entry, the replay is not checked yet, or a server that joins has
-    /// not applied a configuration yet. None of these allows a snapshot.
-    pub(crate) fn is_starting(&self) -> bool {
-        let applied = self.node.last_applied();
-        let lacks_members = applied > LogIndex(0) && self.node.applied_configuration().voters().is_empty();
-        lacks_members || applied < self.stored.0.max(self.recorded_at_start.0)
-    }
-
-    /// Returns the first of the committed entries from `first` to `last` that the database lacks; `None` if it has all.
-    /// Fails if the database has applied another entry than the committed one.
-    pub(crate) fn skip_stored(&self, first: LogIndex, last: LogIndex) -> Result<Option<LogIndex>, Fault> {
-        let (index, term) = self.stored;
-        if first > index {
-            return Ok(Some(first));
-        }
-        mark!(DatabaseHasEntries);
-        // The start cannot check a position after the end of the log. So its term is compared now that the entry is
-        // committed.
-        if last >= index && self.node.log().term(self.node.storage(), index)? != term {
-            return Err(Fault::CommittedEntryLost { index });
-        }
-        Ok(if last > index { Some(index.next()) } else { None })
-    }
 }
 
 /// The version of the encoding of a [`StoredPosition`], in its first byte.
