@@ -9,7 +9,7 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 
-use crate::replica::shares::Permit;
+use crate::replica::permit::Permit;
 use crate::types::GroupId;
 
 /// Grants `MAX` permits in the order of the requests, except for urgent ones. A value of `P` describes the progress of

@@ -71,7 +71,7 @@ impl Scheduler {
 
         let stall_ticks = replica.node().election_timeouts(STALL_TIMEOUTS);
         let snapshot = replica.snapshot_progress();
-        self.snapshots.poll(group, &mut replica.shares.snapshot_permit, snapshot, stall_ticks);
+        self.snapshots.poll(group, replica.snapshot_permit_mut(), snapshot, stall_ticks);
         let transfer = if replica.is_seeking_leadership() { Some(()) } else { None };
         self.transfers.poll(group, &mut replica.shares.transfer_permit, transfer, stall_ticks);
     }

@@ -57,7 +57,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn tick_activity(&mut self) {
         self.activity.count_tick(self.readiness(), (self.node.storage().last_index(), self.node.last_applied()));
         // A snapshot advances without any message.
-        if self.snapshot_progress().is_some() {
+        if self.snapshots.progress(&self.node).is_some() {
             self.activity.record();
         }
     }

@@ -280,13 +280,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn wait_for(&mut self, caller: Caller, condition: Condition) {
         self.activity.record();
         let outcome = match &condition {
-            Condition::Snapshot(index) if *index <= self.node.log().snapshot_index() && self.is_snapshot_durable() => {
+            Condition::Snapshot(index)
+                if *index <= self.node.log().snapshot_index()
+                    && self.snapshots.is_snapshot_durable(&self.node, self.stepper.durable()) =>
+            {
                 Some(Outcome::Done)
             }
             Condition::Snapshot(_) if self.node.is_halted() => Some(Outcome::Refused(Refusal::Halted)),
             Condition::Snapshot(index) => {
                 // A snapshot that was already in progress may lack the entry, so another one follows it.
-                let needs_snapshot = *index > self.node.log().snapshot_index() && self.snapshot.is_none();
+                let needs_snapshot = *index > self.node.log().snapshot_index() && !self.snapshots.is_creating();
                 // The caller must be waiting by the time that the snapshot fails.
                 self.callers.waiting.push((caller, condition));
                 if needs_snapshot {

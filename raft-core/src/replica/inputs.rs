@@ -83,7 +83,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::TicksSkipped(count) => self.handle(Event::TicksSkipped(count)),
             Input::Message(message) => self.receive(message),
             // Data that will be dropped must not count as progress, or the leader would keep its log for this server.
-            Input::Receiving(_) if self.is_dropping_data => {}
+            Input::Receiving(_) if self.snapshots.is_dropping_data() => {}
             Input::Receiving(peer) => self.handle(Event::Receiving(peer)),
             Input::Unreachable(peer) => self.unreachable(peer),
             Input::PeerCannotGreet => self.handle(Event::PeerCannotGreet),
@@ -91,7 +91,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::Cancel(is_cancelled) => self.expire_requests(is_cancelled),
             Input::Finished(Task::Decode(task)) => self.finish_receive(task),
             Input::Finished(Task::Machine(task)) => self.finish_task(task),
-            Input::Finished(Task::Snapshot(task)) => self.finish_snapshot_task(task),
+            Input::Finished(Task::Snapshot(task)) => self.snapshots.finish_task(task, &mut self.effects),
             Input::Applying if self.machine.has_task_seen_tick() => self.record_progress(),
             Input::Applying => {}
             Input::Clients(clients) => self.set_clients(clients),

@@ -293,7 +293,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.effects.send_with_address(from, self.node.id(), response);
             }
             Content::ReplaceDiskResponse(new, result) => self.on_replace_disk_response(*new, *result),
-            Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
+            Content::Shortage(shortage) => self.snapshots.on_growth_report(
+                &self.node,
+                from,
+                *shortage,
+                &self.machine.facts().usage,
+                &mut self.effects,
+            ),
             Content::Response(response) => self.on_response(from, response),
             Content::AskDigest(_) | Content::AskDigestEntry(_) | Content::AskWholeDigest(_) | Content::Blocked(_) => {
                 self.machine.receive(&self.node, from, content, &mut self.effects);

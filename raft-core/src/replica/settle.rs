@@ -64,7 +64,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Steps the node until no event is left, and then begins a snapshot if one is due.
     pub(crate) fn run(&mut self) {
         // A placeholder compacts the log of a state that is in a database. It is installed once no other event waits.
-        while let Some(event) = self.effects.events.pop_front().or_else(|| self.take_placeholder()) {
+        while let Some(event) = self.effects.events.pop_front().or_else(|| self.snapshots.take_placeholder(&self.node))
+        {
             // This must precede the step, while the node still has the description of the snapshot.
             if let Event::Restored(_) = event {
                 self.adopt_restored_snapshot();
@@ -77,7 +78,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.stepper.reuse(actions);
         }
 
-        if self.is_snapshot_requested || (self.is_snapshot_due() && self.request_snapshot_permit()) {
+        if self.snapshots.may_be_due(&self.node) && self.snapshots.should_begin(&self.node, &self.machine_state()) {
             self.create_snapshot();
         }
     }
@@ -87,11 +88,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let Some(snapshot) = self.node.incoming_snapshot() else { return };
         self.machine.on_restored(&snapshot.meta);
         self.own_writes.restored(&snapshot.meta.apply_state.origins, &mut self.effects.replies);
-
-        // The interval until the next snapshot begins here, at the same entry as that of the leader.
-        self.compaction.applied_bytes = 0;
-        self.compaction.snapshot_bytes = snapshot.next_offset;
-        self.compaction.in_step_with = self.node.leader();
+        self.snapshots.on_restored(snapshot.next_offset, self.node.leader());
     }
 
     /// Performs one action of the node. Work of the state machine is only queued, for a later task.
@@ -106,7 +103,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::Apply { first, last } => self.machine.queue_entries(&self.node, first, last, &mut self.effects),
             Action::Restore(meta) => {
                 self.effects.notice(Notice::SnapshotReceived { index: meta.last_included_index });
-                self.restored_bytes = 0;
+                self.snapshots.begin_restore();
                 self.machine.queue_restore(meta);
             }
             Action::Halt(fault) => {
@@ -145,16 +142,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
             Notice::MembershipChanged(members) => self.on_membership_changed(members),
             Notice::ClusterFounded => self.on_founded(),
-            Notice::SnapshotInstalled { .. } => self.end_snapshot(false),
+            Notice::SnapshotInstalled { .. } => self.snapshots.end(&self.node, false),
             Notice::SnapshotRefused(refusal) => {
-                self.end_snapshot(true);
+                self.snapshots.end(&self.node, true);
                 // Neither is a failure: the callers wait for the snapshot that exists or is in progress.
                 if !matches!(refusal, Refusal::SnapshotInProgress | Refusal::Unchanged) {
                     self.callers.fail_snapshots(&Outcome::Refused(*refusal));
                 }
             }
             Notice::SnapshotDiscarded(reason) => {
-                self.end_snapshot(true);
+                self.snapshots.end(&self.node, true);
                 self.callers.fail_snapshots(&Outcome::Discarded(reason.clone()));
             }
             _ => {}
@@ -164,7 +161,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Gives each waiting request its reply, and ends all work.
     fn after_halt(&mut self) {
-        self.end_snapshot(true);
+        self.snapshots.end(&self.node, true);
         self.transport.discard_data();
         self.own_writes.halt(&mut self.effects.replies);
         self.release_held_reads();

@@ -9,19 +9,17 @@
 //!   requests it, and the scheduler grants it later.
 
 use super::Replica;
+use super::permit::Permit;
 use crate::replica::request::Limits;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::config::Config;
 use crate::types::event::Event;
-use crate::types::message::Body;
 
 /// The permits and the shares that one replica currently has.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    /// For creating or receiving a snapshot.
-    pub(crate) snapshot_permit: Permit,
     /// For asking for the leadership, as the preferred leader.
     pub(crate) transfer_permit: Permit,
     /// Whether several groups were writing at the previous tick.
@@ -45,27 +43,11 @@ struct Budgets {
     snapshot_every_bytes: Option<usize>,
 }
 
-/// The permission to begin work that only a few groups may do at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Permit {
-    /// The host has a permit for each group.
-    Unlimited,
-    /// Not requested.
-    Idle,
-    /// Waits for the scheduler.
-    Requested,
-    /// Requested for work that a caller or another server waits for.
-    Urgent,
-    /// The work may begin.
-    Granted,
-}
-
 impl Shares {
     pub(super) const fn new(config: &Config, limits: &Limits) -> Self {
         let Config { max_uncommitted_bytes, cache_bytes, tail_bytes, .. } = *config;
         let Limits { max_queued_bytes, snapshot_every_bytes, .. } = *limits;
         Self {
-            snapshot_permit: Permit::Unlimited,
             transfer_permit: Permit::Unlimited,
             is_disk_busy: false,
             queued_bytes: max_queued_bytes,
@@ -76,43 +58,15 @@ impl Shares {
     }
 }
 
-impl Permit {
-    /// Requests the permit, unless that has already happened. Returns whether the work may begin now.
-    pub(super) fn request(&mut self) -> bool {
-        if *self == Self::Idle {
-            *self = Self::Requested;
-        }
-        !self.is_waiting()
-    }
-
-    /// Lets a waiting request pass routine ones.
-    pub(super) const fn make_urgent(&mut self) {
-        if self.is_waiting() {
-            *self = Self::Urgent;
-        }
-    }
-
-    pub(crate) const fn is_waiting(self) -> bool {
-        matches!(self, Self::Requested | Self::Urgent)
-    }
-
-    /// Withdraws the request or the grant, because the work has begun or is no longer needed.
-    pub(super) fn clear(&mut self) {
-        if *self != Self::Unlimited {
-            *self = Self::Idle;
-        }
-    }
-}
-
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether the host must deliver each tick on time, even if the group is idle. That is so while a timer is pending,
     /// leader leases are on, or the group waits for the leadership or has a use for a permit.
     pub(crate) fn needs_each_tick(&self) -> bool {
-        let permits = [self.shares.snapshot_permit, self.shares.transfer_permit];
+        let permits = [self.snapshots.permit(), self.shares.transfer_permit];
         self.machine.facts().next_deadline.is_some()
             || self.node.config().lease.is_some()
             || self.is_seeking_leadership()
-            || permits.iter().any(|permit| !matches!(permit, Permit::Unlimited | Permit::Idle))
+            || permits.iter().any(|permit| permit.is_in_use())
     }
 
     /// Divides the queued and uncommitted bytes by `write_divisor`, and the other budgets by `groups`.
@@ -125,7 +79,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         let whole = self.shares.whole;
         self.shares.queued_bytes = share(self.limits.max_queued_bytes, write_divisor);
-        self.limits.snapshot_every_bytes = whole.snapshot_every_bytes.map(|bytes| share(bytes, groups));
+        self.snapshots.set_interval(whole.snapshot_every_bytes.map(|bytes| share(bytes, groups)));
         self.handle(Event::SetLimits {
             max_uncommitted_bytes: share(whole.max_uncommitted_bytes, write_divisor),
             cache_bytes: share(whole.cache_bytes, groups),
@@ -144,38 +98,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether a write is in progress, or is about to begin.
     pub(crate) fn is_writing(&self) -> bool {
         (self.stepper.is_writing() || self.proposal_bytes() > 0) && !self.node.is_halted()
-    }
-
-    /// Requests the permit to create a snapshot, and returns whether that may begin now.
-    ///
-    /// A snapshot that a follower awaits needs no permit. That follower may hold a permit of its own host, so two hosts
-    /// could otherwise wait for each other.
-    pub(super) fn request_snapshot_permit(&mut self) -> bool {
-        self.is_snapshot_awaited() || self.shares.snapshot_permit.request()
-    }
-
-    /// Requests the permit to receive a snapshot, if `body` is a chunk that needs one. Returns `false` if the chunk
-    /// must be dropped until the permit is granted. The leader sends it again.
-    pub(super) fn take_permit_for(&mut self, body: &Body) -> bool {
-        let Body::InstallSnapshot(chunk) = body else { return true };
-        // A snapshot of one chunk costs no more than an append.
-        let is_small = chunk.offset == 0 && chunk.done;
-        // The node does not store a snapshot whose entries are already committed here.
-        let is_obsolete = chunk.meta.last_included_index <= self.node.commit_index();
-        // A group needs the permit only to begin, and not for each chunk.
-        let has_begun = self.snapshot_progress().is_some();
-        if is_small || is_obsolete || has_begun {
-            return true;
-        }
-
-        let has_permit = self.shares.snapshot_permit.request();
-        // The leader is waiting, so this request overtakes routine snapshots.
-        self.shares.snapshot_permit.make_urgent();
-        // Only the first chunk begins a transfer. After any other one, the grant is kept until that chunk arrives.
-        if has_permit && chunk.offset == 0 {
-            self.shares.snapshot_permit.clear();
-        }
-        has_permit
     }
 }
 

@@ -1,13 +1,11 @@
 //! The start of a replica: it checks its configuration and its log, and loads the state.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
 use super::activity::Activity;
 use super::callers::Callers;
 use super::clocks::Clocks;
 use super::decoding;
-use super::disk::growth::Growth;
 use super::effects::Effects;
 use super::machine::Machine;
 use super::members::{self, Members};
@@ -15,7 +13,7 @@ use super::pipelining::Pipeline;
 use super::readiness::{LagMonitor, WriteMonitor};
 use super::reads::Reads;
 use super::shares::Shares;
-use super::snapshot::compaction::Compaction;
+use super::snapshots::{LoadedState, Snapshots};
 use super::stepper::Stepper;
 use super::stop::Stop;
 use super::supervision::Supervision;
@@ -69,7 +67,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         members::check_initial_member(&node)?;
         check_initial_version(&node, versions)?;
 
-        let compaction = Compaction::new(&node.storage().snapshot_meta()?, sizes.snapshot_bytes, sizes.applied_bytes);
+        let state = LoadedState {
+            is_durable: machine.facts().is_durable,
+            check_command: machine.facts().check_command,
+            versions,
+            snapshot_bytes: sizes.snapshot_bytes,
+            applied_bytes: sizes.applied_bytes,
+        };
+        let snapshots = Snapshots::new(limits, &node.storage().snapshot_meta()?, state);
         let own_writes = OwnWrites::new(node.id(), boot_id, &limits);
         let mut replica = Self {
             machine,
@@ -79,7 +84,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             activity: Activity::new(node.config()),
             stop: Stop::default(),
             clocks: Clocks::new(&node),
-            compaction,
+            snapshots,
             members: Members::new(&node),
             upgrades: Upgrades::default(),
             shares: Shares::new(node.config(), &limits),
@@ -98,15 +103,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             lag: LagMonitor::default(),
             write_monitor: WriteMonitor::default(),
             reads: Reads::default(),
-            transferred_when_full: false,
-            is_dropping_data: false,
-            growth: Growth::default(),
-            snapshot: None,
-            discard_tasks: Vec::new(),
-            snapshot_tasks: 0,
-            snapshot_attempts: 0,
-            restored_bytes: 0,
-            is_snapshot_requested: false,
         };
         replica.set_initial_peers();
         Ok(replica)

@@ -8,12 +8,13 @@ use super::effects::Effects;
 use super::inputs::{Input, Now};
 use super::machine::schedule::{Demand, Interval, TaskResult};
 use super::machine::task::MachineTask;
-use super::snapshot::task::SnapshotTask;
+use super::snapshots::task::SnapshotTask;
 use super::writes::decode_task::DecodeTask;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::error::StorageError;
+use crate::types::message::SnapshotChunk;
 
 /// Work from [`Replica::next_task`]. Call [`run`](Self::run) on any thread, and pass the result back as
 /// [`Input::Finished`]. Tasks of one kind must return in order. Give each kind a thread of its
@@ -50,9 +51,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(task) = self.take_machine_task() {
             return Some(Task::Machine(task));
         }
-        let task = self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())?;
-        self.snapshot_tasks += 1;
-        Some(Task::Snapshot(task))
+        self.snapshots.next_task().map(Task::Snapshot)
     }
 
     /// Replaces [`poll`](Self::poll) and [`next_task`](Self::next_task) in a program without threads: it polls, and
@@ -73,22 +72,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let demand = Demand {
             uptime: self.clocks.uptime(),
             is_awaited: !self.callers.is_empty() || self.clients.have_queued_writes,
-            to_freeze: self
-                .snapshot
-                .as_ref()
-                .filter(|own| own.phase == super::snapshot::Phase::Freezing)
-                .map(|own| own.id),
-            has_snapshot_work: self.has_snapshot_work(),
+            to_freeze: self.snapshots.to_freeze(),
+            has_snapshot_work: self.snapshots.has_work(),
         };
         let (mut task, unread) = self.machine.take_task(&self.node, demand)?;
         if let Some(unread) = unread {
-            let must_flush = self.begin_flush();
-            let interval = Interval { applied_bytes: self.compaction.applied_bytes, must_flush };
+            let must_flush = self.snapshots.begin_flush(&self.node, &self.machine_state());
+            let interval = Interval { applied_bytes: self.snapshots.applied_bytes(), must_flush };
             let claim = |entry: &_, applies, origins: &_, effects: &mut Effects| {
                 self.own_writes.claim(entry, applies, origins, &mut effects.replies)
             };
             let bytes = self.machine.add_entries(&self.node, &mut task, unread, interval, claim, &mut self.effects);
-            self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(bytes);
+            self.snapshots.count_applied(bytes);
         }
         Some(task)
     }
@@ -99,13 +94,54 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(refusal) = self.machine.dispute() {
             self.after_dispute(refusal);
         }
-        self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
-        if flushed.is_some() {
-            self.compaction.flushed = flushed;
+        self.snapshots.count_applied(work_bytes);
+        if let Some(placeholder) = flushed {
+            self.snapshots.on_flushed(placeholder);
         }
         if let Some((id, digest, state)) = frozen {
-            self.snapshot_frozen(id, digest, state);
+            self.snapshots.on_frozen(id, digest, state);
         }
         self.run();
+    }
+
+    /// Begins a snapshot of the current state, which then compacts the log except for
+    /// [`Config::tail_bytes`](crate::Config::tail_bytes). [`poll`](Self::poll) writes its chunks, and a
+    /// [notice](super::Output::Notice) reports the result.
+    pub fn create_snapshot(&mut self) {
+        self.snapshots.create(&self.node, &self.machine_state(), self.machine.apply_state(), &mut self.effects);
+        self.settle();
+    }
+
+    /// Returns a chunk of the installed snapshot, for a backup; `None` if there is no snapshot. Compaction waits while
+    /// a backup makes progress.
+    ///
+    /// If the state is in a database, this may first begin a snapshot. Until that is installed, the chunk is empty and
+    /// not `done`: ask again later.
+    ///
+    /// # Errors
+    /// The storage cannot be read, the snapshot is shorter than `offset`, or it cannot be written.
+    pub fn snapshot_chunk(&mut self, offset: u64, max_bytes: usize) -> Result<Option<SnapshotChunk>, StorageError> {
+        let chunk = self.snapshots.installed_chunk(&self.node, offset, max_bytes, self.stepper.durable())?;
+        // The request may have made a snapshot due.
+        if chunk.as_ref().is_some_and(|chunk| chunk.data.is_empty() && !chunk.done) {
+            self.run();
+        }
+        Ok(chunk)
+    }
+
+    /// Whether a request should be served now. Otherwise let its task wait, and ask again after the next
+    /// [`poll`](Self::poll). This limits the memory of a snapshot, and the delay that it causes for clients.
+    #[must_use]
+    pub fn is_ready_for(&self, request: &SnapshotRequest) -> bool {
+        self.snapshots.is_ready_for(&self.node, request, &self.machine_state())
+    }
+
+    /// Serves the request of a [`SnapshotTask`] or a [`MachineTask`](crate::replica::MachineTask), whether the replica
+    /// [is ready](Self::is_ready_for) or not. Call [`poll`](Self::poll) afterwards.
+    ///
+    /// # Errors
+    /// The snapshot was cancelled, or the storage cannot be read. The task handles the error.
+    pub fn serve(&mut self, request: SnapshotRequest) -> Result<Bytes, StorageError> {
+        self.snapshots.serve(&self.node, request)
     }
 }

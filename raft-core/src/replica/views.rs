@@ -6,8 +6,11 @@ use super::Replica;
 use super::clocks::Timers;
 use super::machine::Machine;
 use super::machine::backup::BackupReceiver;
+use super::permit::Permit;
 use super::reads::Freshness;
+use super::snapshots::MachineState;
 use crate::node::Node;
+use crate::node::status::SnapshotProgress;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -49,7 +52,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     #[doc(hidden)]
     pub fn has_frozen_state(&self) -> bool {
-        self.has_snapshot_work() || self.machine.is_frozen_for_backup()
+        self.snapshots.has_work() || self.machine.is_frozen_for_backup()
     }
 
     /// Keeps the snapshot and the log for a backup, as [`snapshot_chunk`](Self::snapshot_chunk) does.
@@ -80,6 +83,26 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A server with a full disk cannot store the entry with the time of the leader.
         let awaits_leader_time = self.machine.has_time_of_earlier_term(&self.node) && self.node.has_free_space();
         Freshness { awaits_leader_time, refusal: self.machine.dispute() }
+    }
+
+    pub(super) fn machine_state(&self) -> MachineState {
+        let Self { node, machine, .. } = self;
+        MachineState {
+            usage: machine.facts().usage,
+            is_away: machine.is_away(),
+            is_starting: machine.is_starting(node),
+            is_in_backup: machine.is_database_in_backup(),
+            is_dry_run_ready: machine.is_dry_run_ready(),
+            is_unverified: machine.dispute().is_some() || machine.awaits_digest_entry(node),
+        }
+    }
+
+    pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
+        self.snapshots.progress(&self.node)
+    }
+
+    pub(crate) const fn snapshot_permit_mut(&mut self) -> &mut Permit {
+        self.snapshots.permit_mut()
     }
 
     pub(super) fn is_timer_due(&self) -> bool {

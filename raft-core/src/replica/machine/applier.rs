@@ -108,13 +108,6 @@ pub(crate) enum RestoreFault {
     Fatal(Fault),
 }
 
-impl MachineFacts {
-    /// The space that a snapshot needs.
-    pub(crate) fn total_size(&self) -> Option<u64> {
-        self.usage.size.map(|size| size.saturating_add(self.usage.reclaimable_size))
-    }
-}
-
 impl<M: StateMachine> Applier<M> {
     pub(crate) fn new(mut machine: M, check_command: CheckCommand, skippable: Option<ApplyStep>) -> Self {
         let versions = machine.versions();

@@ -124,7 +124,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Some(Obstacle::Diverged { id })
         } else if progress.rejects_snapshots() {
             Some(Obstacle::SnapshotRejected { id })
-        } else if self.growth.is_reported_low(id) {
+        } else if self.snapshots.low_peers().contains(&id) {
             Some(Obstacle::DiskFull { id })
         } else {
             None

@@ -78,7 +78,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.readiness() == Readiness::Ready
             && self.member_role(self.node.id()) == Some(MemberRole::Voter)
             && self.node.has_free_space()
-            && !self.growth.is_low()
+            && !self.snapshots.is_low()
             && !self.machine.is_stalled(&self.node)
     }
 

@@ -146,9 +146,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let node = &self.node;
         // A quorum cannot count on a server whose state machine hangs (is *stalled*), or that drops entries for lack of
         // space. It drops them if its disk is full, or if it is *low alone*: nearly full, while the others are a quorum
-        // with space (`disk/growth.rs`).
+        // with space (`snapshots/growth.rs`).
         let is_ready = self.readiness() == Readiness::Ready && !self.machine.is_stalled(&self.node);
-        let is_healthy = is_ready && self.node.has_free_space() && !self.is_low_alone();
+        let is_healthy = is_ready && self.node.has_free_space() && !self.snapshots.is_low_alone(&self.node);
         let applied = if is_healthy { Some(node.last_applied()) } else { None };
 
         // Only a leader that has committed in its term has the current commit index. Its configuration must be

@@ -11,7 +11,7 @@ use crate::types::LogIndex;
 ///
 /// An *urgent* snapshot may delay clients (`compaction.rs`). Its rounds are larger, and wait for no tick.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(super) struct Pace {
     /// The end of the log at the last round.
     log_end: LogIndex,
     /// The size of the last round in units.
@@ -22,7 +22,7 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// The largest unit in bytes. One unit per tick, the speed beside a growing log, is about 3 MiB/s by default.
-    pub(crate) const UNIT_BYTES_MAX: usize = 64 << 10;
+    pub(super) const UNIT_BYTES_MAX: usize = 64 << 10;
 
     /// The smallest round of an urgent snapshot: up to 1 MiB.
     const URGENT_UNITS: usize = 16;
@@ -30,21 +30,21 @@ impl Pace {
     /// The largest round: up to 4 MiB. A write that arrives on an idle server waits behind at most one such round.
     const UNITS_MAX: usize = 64;
 
-    pub(crate) const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self { log_end: LogIndex(0), units: 1, has_ticked: true }
     }
 
-    pub(crate) const fn tick(&mut self) {
+    pub(super) const fn tick(&mut self) {
         self.has_ticked = true;
     }
 
     /// Whether the next round may begin. `log_end` is the last index of the log.
-    pub(crate) fn is_due(&self, log_end: LogIndex, is_urgent: bool) -> bool {
+    pub(super) fn is_due(&self, log_end: LogIndex, is_urgent: bool) -> bool {
         self.has_ticked || is_urgent || log_end == self.log_end
     }
 
     /// Begins a round, and returns its size in units.
-    pub(crate) fn next_round(&mut self, log_end: LogIndex, is_urgent: bool) -> usize {
+    pub(super) fn next_round(&mut self, log_end: LogIndex, is_urgent: bool) -> usize {
         let least = if is_urgent { Self::URGENT_UNITS } else { 1 };
         let is_log_idle = log_end == self.log_end;
         let units = if is_log_idle { self.units.saturating_mul(2) } else { least };

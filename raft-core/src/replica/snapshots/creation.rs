@@ -22,32 +22,29 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use super::Replica;
-use super::chunks::{SnapshotId, describe_state};
+use super::pace::Pace;
+use super::task::{SnapshotStep, SnapshotTask};
+use super::{MachineState, Snapshots, total_size};
+use crate::node::Node;
 use crate::node::status::SnapshotProgress;
+use crate::replica::chunks::{SnapshotId, describe_state};
+use crate::replica::effects::Effects;
 use crate::replica::request::length_of;
 use crate::traits::snapshot_stream::{FrozenState, VerifyState};
-use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
+use crate::types::entry::apply_state::ApplyState;
 use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::message::{SnapshotChunk, SnapshotMeta};
 use crate::types::notice::Notice;
 use crate::types::{Digest, WriteId};
-use pace::Pace;
-use task::{SnapshotStep, SnapshotTask};
-
-pub(crate) mod compaction;
-pub(crate) mod pace;
-pub(crate) mod task;
 
 /// The snapshot that this server is creating. There is at most one.
 pub(super) struct NewSnapshot {
     pub(super) id: SnapshotId,
     meta: SnapshotMeta,
     pub(super) phase: Phase,
-    /// The next task, until [`Replica::next_task`] takes it.
+    /// The next task, until [`Snapshots::next_task`] takes it.
     pub(super) task: Option<SnapshotTask>,
     /// The state machine's check of the stored bytes. It is kept from the end of `Freezing` to the beginning of
     /// `Verifying`.
@@ -60,6 +57,8 @@ pub(super) struct NewSnapshot {
     pub(super) verified_bytes: u64,
     /// The write of the most recent chunk; `None` before the first one.
     write: Option<WriteId>,
+    /// The bytes that the current round may still write.
+    round_bytes: usize,
     pub(super) pace: Pace,
 }
 
@@ -72,57 +71,60 @@ pub(super) enum Phase {
     Verifying,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Begins a snapshot of the current state, which then compacts the log except for
-    /// [`Config::tail_bytes`](crate::Config::tail_bytes). [`poll`](Self::poll) writes its chunks, and a
-    /// [notice](super::Output::Notice) reports the result.
-    pub fn create_snapshot(&mut self) {
-        self.is_snapshot_requested = false;
-        if self.node.is_halted() || self.snapshot.is_some() {
-            let refusal = if self.node.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
-            return self.effects.notice(Notice::SnapshotRefused(refusal));
+impl Snapshots {
+    /// Begins a snapshot of the current state, or remembers the request until it can.
+    pub(in crate::replica) fn create(
+        &mut self,
+        node: &Node<impl Storage>,
+        machine: &MachineState,
+        apply_state: &ApplyState,
+        effects: &mut Effects,
+    ) {
+        self.is_requested = false;
+        if node.is_halted() || self.new.is_some() {
+            let refusal = if node.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
+            return effects.notice(Notice::SnapshotRefused(refusal));
         }
 
         // The snapshot must wait while a task has the state machine, while the state is still being loaded or checked
-        // after the start, while a backup reads the database, or while other groups of the host hold all permits. `run`
-        // then tries again after each event.
-        let is_state_available =
-            !self.machine.is_away() && !self.machine.is_starting(&self.node) && !self.machine.is_database_in_backup();
-        let may_begin = is_state_available && self.request_snapshot_permit();
+        // after the start, while a backup reads the database, or while other groups of the host hold all permits. The
+        // router then tries again after each event.
+        let is_state_available = !machine.is_away && !machine.is_starting && !machine.is_in_backup;
+        let may_begin = is_state_available && self.request_snapshot_permit(node);
         if !may_begin {
-            self.is_snapshot_requested = true;
-            return self.shares.snapshot_permit.make_urgent();
+            self.is_requested = true;
+            return self.permit.make_urgent();
         }
-        self.shares.snapshot_permit.clear();
+        self.permit.clear();
 
         // The next interval begins even if there turns out to be nothing to compact.
         self.compaction.begin_interval();
         // A snapshot that must free disk space keeps no entries for lagging followers.
-        self.compaction.discards_tail = self.growth.begin_compaction(self.machine.facts().total_size());
-        if self.node.last_applied() <= self.node.log().snapshot_index() {
-            return self.effects.notice(Notice::SnapshotRefused(Refusal::Unchanged));
+        self.compaction.discards_tail = self.growth.begin_compaction(total_size(&machine.usage));
+        if node.last_applied() <= node.log().snapshot_index() {
+            return effects.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }
 
-        // The next task of the state machine freezes the state, and `snapshot_frozen` then adds the digest.
-        let meta = match describe_state(&self.node, self.machine.apply_state()) {
+        // The next task of the state machine freezes the state, and `on_frozen` then adds the digest.
+        let meta = match describe_state(node, apply_state) {
             Ok(meta) => meta,
-            Err(error) => return self.handle(Event::WriteFailed(error)),
+            Err(error) => return effects.tell_node(Event::WriteFailed(error)),
         };
-        if self.machine.facts().is_durable {
+        if self.is_durable {
             mark!(DatabaseSnapshot);
         }
-        self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);
-        self.snapshot = Some(NewSnapshot::new(meta, self.snapshot_attempts));
+        self.attempts = self.attempts.saturating_add(1);
+        self.new = Some(NewSnapshot::new(meta, self.attempts));
     }
 
     /// Whether the snapshot that was installed last survives a crash.
-    pub(super) fn is_snapshot_durable(&self) -> bool {
-        self.node.last_install() <= self.stepper.durable()
+    pub(in crate::replica) fn is_snapshot_durable(&self, node: &Node<impl Storage>, durable: WriteId) -> bool {
+        node.last_install() <= durable
     }
 
     /// Begins `Producing`, after the state machine has captured the state with this digest.
-    pub(super) fn snapshot_frozen(&mut self, id: SnapshotId, state: Digest, frozen: FrozenState) {
-        let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) else {
+    pub(in crate::replica) fn on_frozen(&mut self, id: SnapshotId, state: Digest, frozen: FrozenState) {
+        let Some(snapshot) = self.new.as_mut().filter(|snapshot| snapshot.id == id) else {
             // The snapshot was cancelled meanwhile. To free a large state takes too long for the event loop, so a task
             // does it.
             return self.discard_tasks.push(SnapshotTask::discard(id, frozen));
@@ -134,55 +136,66 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Takes back a task that has run.
-    pub(super) fn finish_snapshot_task(&mut self, task: SnapshotTask) {
-        self.snapshot_tasks = self.snapshot_tasks.saturating_sub(1);
+    pub(in crate::replica) fn finish_task(&mut self, task: SnapshotTask, effects: &mut Effects) {
+        self.running_tasks = self.running_tasks.saturating_sub(1);
         // The task may belong to a snapshot that was cancelled while it ran.
-        let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == task.snapshot) else { return };
+        let Some(snapshot) = self.new.as_mut().filter(|snapshot| snapshot.id == task.snapshot) else { return };
         match task.step {
             // The task has not run, so it is handed out again.
             SnapshotStep::Write(_) | SnapshotStep::Verify(..) | SnapshotStep::Discard(_) => snapshot.task = Some(task),
-            SnapshotStep::Failed(event) => self.handle(event),
+            SnapshotStep::Failed(event) => effects.tell_node(event),
             // All chunks are produced, but some may not be durable yet.
             SnapshotStep::Done if snapshot.phase == Phase::Producing => snapshot.phase = Phase::Writing,
             // The verification has passed, so the empty last chunk installs the snapshot.
             SnapshotStep::Done => {
                 self.compaction.snapshot_bytes = snapshot.written_bytes;
-                self.write_chunk(Bytes::new(), true);
+                self.write_chunk(Bytes::new(), true, effects);
             }
         }
     }
 
     /// Whether a snapshot is being created, or a cancelled one may still hold its frozen state.
-    pub(super) fn has_snapshot_work(&self) -> bool {
-        self.snapshot.is_some() || self.snapshot_tasks > 0 || !self.discard_tasks.is_empty()
+    pub(in crate::replica) fn has_work(&self) -> bool {
+        self.new.is_some() || self.running_tasks > 0 || !self.discard_tasks.is_empty()
     }
 
     /// Whether [`continue_snapshot`](Self::continue_snapshot) has work.
-    pub(super) fn may_continue_snapshot(&self) -> bool {
-        let Some(snapshot) = &self.snapshot else { return false };
+    pub(in crate::replica) fn may_continue_snapshot(
+        &self,
+        node: &Node<impl Storage>,
+        machine: &MachineState,
+        durable: WriteId,
+    ) -> bool {
+        let Some(snapshot) = &self.new else { return false };
         // Each round waits until the previous one is durable, so that chunks do not pile up before the writes of the
         // log.
-        if snapshot.write.is_some_and(|write| write > self.stepper.durable()) {
+        if snapshot.write.is_some_and(|write| write > durable) {
             return false;
         }
         // Without chunks to write, the only work is to end `Writing`. In the other phases, a task is at work.
         if snapshot.unwritten.is_empty() {
             return snapshot.phase == Phase::Writing;
         }
-        snapshot.pace.is_due(self.node.log().last().index, self.is_snapshot_urgent())
+        snapshot.pace.is_due(node.log().last().index, self.is_snapshot_urgent(node, machine))
     }
 
-    /// Writes the next round of chunks, or begins `Verifying` once all are durable.
-    pub(super) fn continue_snapshot(&mut self) {
-        let is_urgent = self.is_snapshot_urgent();
-        let Some(snapshot) = &mut self.snapshot else { return };
+    /// Begins the next round of chunks, or `Verifying` once all are durable.
+    pub(in crate::replica) fn continue_snapshot(
+        &mut self,
+        node: &Node<impl Storage>,
+        machine: &MachineState,
+        effects: &mut Effects,
+    ) {
+        let is_urgent = self.is_snapshot_urgent(node, machine);
+        let Some(snapshot) = &mut self.new else { return };
         if !snapshot.unwritten.is_empty() {
-            let unit = self.node.max_chunk_bytes().min(Pace::UNIT_BYTES_MAX);
-            let units = snapshot.pace.next_round(self.node.log().last().index, is_urgent);
-            self.write_round(units.saturating_mul(unit));
+            let unit = node.max_chunk_bytes().min(Pace::UNIT_BYTES_MAX);
+            let units = snapshot.pace.next_round(node.log().last().index, is_urgent);
+            snapshot.round_bytes = units.saturating_mul(unit);
+            self.write_next_chunk(node, effects);
         } else if snapshot.write.is_none() {
             // The state has produced no bytes. But the storage has no snapshot to verify before its first chunk.
-            self.write_chunk(Bytes::new(), false);
+            self.write_chunk(Bytes::new(), false, effects);
         } else {
             snapshot.phase = Phase::Verifying;
             let step = snapshot.verify.take().map(|verify| SnapshotStep::Verify(verify, snapshot.written_bytes));
@@ -190,65 +203,71 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Passes up to `bytes` of the produced chunks to the storage. Cancels the snapshot if they do not fit on the disk.
-    fn write_round(&mut self, mut bytes: usize) {
-        // Writing a chunk may end this snapshot and begin another one, so each pass checks the id.
-        let id = self.snapshot.as_ref().map(|snapshot| snapshot.id);
-        while bytes > 0
-            && let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| Some(snapshot.id) == id)
-            && let Some(next) = snapshot.unwritten.front_mut()
-        {
-            let data = next.split_to(next.len().min(bytes).min(self.node.max_chunk_bytes()));
-            snapshot.unwritten.pop_front_if(|rest| rest.is_empty());
-            bytes = bytes.saturating_sub(data.len());
+    /// Records that the node has handled a chunk, so that the next round waits for the write `begun`. Then passes it the
+    /// next chunk of this round.
+    pub(in crate::replica) fn continue_round(
+        &mut self,
+        node: &Node<impl Storage>,
+        begun: WriteId,
+        effects: &mut Effects,
+    ) {
+        // The chunk may have ended the snapshot, and another one may have begun.
+        if let Some(snapshot) = self.new.as_mut().filter(|snapshot| snapshot.phase != Phase::Freezing) {
+            snapshot.write = Some(begun);
+            self.write_next_chunk(node, effects);
+        }
+    }
 
-            if !self.node.storage().has_space_for_snapshot(length_of(data.len())) {
-                // Try again after half of the usual interval.
-                self.compaction.applied_bytes = self.limits.snapshot_every_bytes.unwrap_or(0) / 2;
-                return self.handle(Event::SnapshotOutOfSpace);
-            }
-            self.write_chunk(data, false);
+    /// Passes the next produced chunk to the node, if it belongs to the current round. Cancels the snapshot if the chunk
+    /// does not fit on the disk.
+    fn write_next_chunk(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        let Some(snapshot) = self.new.as_mut().filter(|snapshot| snapshot.round_bytes > 0) else { return };
+        let Some(next) = snapshot.unwritten.front_mut() else { return };
+        let data = next.split_to(next.len().min(snapshot.round_bytes).min(node.max_chunk_bytes()));
+        snapshot.unwritten.pop_front_if(|rest| rest.is_empty());
+        snapshot.round_bytes -= data.len();
+
+        if node.storage().has_space_for_snapshot(length_of(data.len())) {
+            self.write_chunk(data, false, effects);
+        } else {
+            // Try again after half of the usual interval.
+            self.compaction.applied_bytes = self.limits.snapshot_every_bytes.unwrap_or(0) / 2;
+            effects.tell_node(Event::SnapshotOutOfSpace);
         }
     }
 
     /// Passes one chunk to the node, which writes it. A chunk that is `done` installs the snapshot.
-    fn write_chunk(&mut self, data: Bytes, done: bool) {
-        let Some(snapshot) = &mut self.snapshot else { return };
-        let id = snapshot.id;
+    fn write_chunk(&mut self, data: Bytes, done: bool, effects: &mut Effects) {
+        let Some(snapshot) = &mut self.new else { return };
         let chunk = SnapshotChunk { meta: snapshot.meta.clone(), offset: snapshot.written_bytes, data, done };
         snapshot.written_bytes = chunk.end();
-        self.handle(Event::SnapshotChunk { chunk: chunk.into(), discards_tail: self.compaction.discards_tail });
-
-        // The event may have ended the snapshot. Otherwise the next round waits for this write.
-        if let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) {
-            snapshot.write = Some(self.stepper.begun());
-        }
+        effects.tell_node(Event::SnapshotChunk { chunk: chunk.into(), discards_tail: self.compaction.discards_tail });
     }
 
     /// Cleans up after the snapshot is installed, or has failed.
-    pub(super) fn end_snapshot(&mut self, has_failed: bool) {
-        let Some(NewSnapshot { id, task, verify, .. }) = self.snapshot.take() else { return };
+    pub(in crate::replica) fn end(&mut self, node: &Node<impl Storage>, has_failed: bool) {
+        let Some(NewSnapshot { id, task, verify, .. }) = self.new.take() else { return };
         // Both may hold a frozen state, which takes too long to free on the event loop.
         if task.is_some() || verify.is_some() {
             self.discard_tasks.push(SnapshotTask::discard(id, (task, verify)));
         }
 
         if has_failed {
-            self.compaction.retry_at = self.node.now().saturating_add(self.node.election_timeouts(RETRY_TIMEOUTS));
-        } else if self.machine.facts().is_durable {
+            self.compaction.retry_at = node.now().saturating_add(node.election_timeouts(RETRY_TIMEOUTS));
+        } else if self.is_durable {
             // The state is in a database, which only makes a snapshot on demand. The next compaction may be due at once
             // and would replace it, but the transfer begins only with the follower's next response. So it is kept for
             // one election timeout.
-            self.pin_snapshot(1);
+            self.pin_snapshot(node, 1);
         }
     }
 
     /// Returns the progress of the snapshot that this server receives, or else of the one that it creates.
-    pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
-        if let Some(incoming) = self.node.active_incoming_snapshot() {
+    pub(in crate::replica) fn progress(&self, node: &Node<impl Storage>) -> Option<SnapshotProgress> {
+        if let Some(incoming) = node.active_incoming_snapshot() {
             let done = self.restored_bytes;
             let total = incoming.next_offset;
-            let is_restoring = self.node.is_restoring();
+            let is_restoring = node.is_restoring();
             return Some(if is_restoring {
                 SnapshotProgress::Restoring { done, total }
             } else {
@@ -256,7 +275,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             });
         }
 
-        self.snapshot.as_ref().map(|snapshot| match snapshot.phase {
+        self.new.as_ref().map(|snapshot| match snapshot.phase {
             Phase::Verifying => {
                 SnapshotProgress::Verifying { done: snapshot.verified_bytes, total: snapshot.written_bytes }
             }
@@ -279,6 +298,7 @@ impl NewSnapshot {
             written_bytes: 0,
             verified_bytes: 0,
             write: None,
+            round_bytes: 0,
             pace: Pace::new(),
         }
     }

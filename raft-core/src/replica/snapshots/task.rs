@@ -1,6 +1,6 @@
 //! Encodes and verifies snapshots on other threads, because the event loop must keep sending heartbeats.
 //!
-//! `snapshot.rs` creates a [`SnapshotTask`] for each slow phase. The caller of the `Replica` takes it, runs it on any
+//! `creation.rs` creates a [`SnapshotTask`] for each slow phase. The caller of the `Replica` takes it, runs it on any
 //! thread, and returns it.
 //!
 //! The storage belongs to the event loop. A task therefore passes each chunk to it, or asks it for one, by a
@@ -13,24 +13,24 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use crate::replica::Replica;
+use super::MachineState;
+use super::Snapshots;
+use crate::node::Node;
 use crate::replica::chunks::{Access, SnapshotId, SnapshotRequest, read_snapshot};
 use crate::replica::request::length_of;
 use crate::traits::snapshot_stream::{CHUNK_BYTES, SnapshotError, SnapshotWriter, VerifyState, WriteState};
-use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
 
 /// Writes, verifies or discards a snapshot, while the state machine continues: see [`Task`](crate::replica::Task).
 pub struct SnapshotTask {
-    pub(crate) snapshot: SnapshotId,
-    pub(crate) step: SnapshotStep,
+    pub(super) snapshot: SnapshotId,
+    pub(super) step: SnapshotStep,
 }
 
 /// The work of a task before it has run, and its result afterwards.
-pub(crate) enum SnapshotStep {
+pub(super) enum SnapshotStep {
     /// Encodes the frozen state.
     Write(WriteState),
     /// Reads the snapshot back and checks it. It must have this number of bytes.
@@ -44,7 +44,7 @@ pub(crate) enum SnapshotStep {
 
 impl SnapshotTask {
     /// Returns a task that only drops `state`. To free a large state takes too long for the event loop.
-    pub(crate) fn discard(snapshot: SnapshotId, state: impl Send + 'static) -> Self {
+    pub(super) fn discard(snapshot: SnapshotId, state: impl Send + 'static) -> Self {
         Self { snapshot, step: SnapshotStep::Discard(Box::new(state)) }
     }
 
@@ -120,28 +120,33 @@ fn verify_state(
     })
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether a request should be served now. Otherwise let its task wait, and ask again after the next
-    /// [`poll`](Self::poll). This limits the memory of a snapshot, and the delay that it causes for clients.
-    #[must_use]
-    pub fn is_ready_for(&self, request: &SnapshotRequest) -> bool {
+impl Snapshots {
+    /// Whether a request of a task should be served now.
+    pub(in crate::replica) fn is_ready_for(
+        &self,
+        node: &Node<impl Storage>,
+        request: &SnapshotRequest,
+        machine: &MachineState,
+    ) -> bool {
         // Only the snapshot that is being created is paced. A restore runs at full speed, and the task of a cancelled
         // snapshot should get its error at once.
-        let Some(snapshot) = self.snapshot.as_ref().filter(|own| own.id == request.snapshot) else { return true };
+        let Some(snapshot) = self.new.as_ref().filter(|own| own.id == request.snapshot) else { return true };
         match request.access {
             Access::Write(_) => snapshot.unwritten.len() < CHUNKS_AHEAD_MAX,
-            Access::Read { .. } => snapshot.pace.is_due(self.node.log().last().index, self.is_snapshot_urgent()),
+            Access::Read { .. } => {
+                snapshot.pace.is_due(node.log().last().index, self.is_snapshot_urgent(node, machine))
+            }
         }
     }
 
-    /// Serves the request of a [`SnapshotTask`] or a [`MachineTask`](crate::replica::MachineTask), whether the replica
-    /// [is ready](Self::is_ready_for) or not. Call [`poll`](Self::poll) afterwards.
-    ///
-    /// # Errors
-    /// The snapshot was cancelled, or the storage cannot be read. The task handles the error.
-    pub fn serve(&mut self, SnapshotRequest { snapshot: id, access }: SnapshotRequest) -> Result<Bytes, StorageError> {
+    /// Takes a chunk from a task, or reads one for it.
+    pub(in crate::replica) fn serve(
+        &mut self,
+        node: &Node<impl Storage>,
+        SnapshotRequest { snapshot: id, access }: SnapshotRequest,
+    ) -> Result<Bytes, StorageError> {
         let (index, attempt) = id;
-        match (access, self.snapshot.as_mut().filter(|own| own.id == id)) {
+        match (access, self.new.as_mut().filter(|own| own.id == id)) {
             // `poll` writes the waiting chunks in *rounds*: portions whose size and timing `pace.rs` decides.
             (Access::Write(chunk), Some(snapshot)) => {
                 snapshot.unwritten.push_back(chunk);
@@ -151,14 +156,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // passes `false` (not urgent), because that only affects the size of the round, and a read is always one
             // chunk.
             (Access::Read { offset }, Some(snapshot)) => {
-                snapshot.pace.next_round(self.node.log().last().index, false);
+                snapshot.pace.next_round(node.log().last().index, false);
                 snapshot.verified_bytes = offset;
-                self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
+                node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
             }
             // Attempt 0: the state machine restores a snapshot that this server has received.
             (Access::Read { offset }, None) if attempt == 0 => {
                 self.restored_bytes = offset;
-                self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
+                node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
             }
             // The snapshot was cancelled. The error ends its task.
             _ => Err(StorageError::NoSnapshot { index, offset: 0 }),
