@@ -168,7 +168,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let is_selected = |slot: RequestId| over.binary_search(&slot).is_ok();
             self.cancel_cluster_requests(is_selected);
             self.end_dry_runs(is_selected);
-            self.own_writes.cancel(is_selected, &mut self.effects.replies);
+            self.writes.cancel(is_selected, &mut self.effects);
         }
         self.answer_all();
 

@@ -5,11 +5,14 @@ use core::time::Duration;
 use super::request::{Deadline, Operation, RequestId};
 use super::request::{Outcome, Reply};
 use super::stop::StopKind;
+use super::writes::decode_task::bytes_to_decode;
 use super::{Replica, Task};
+use crate::traits::state_machine::CommandNeeds;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
+use crate::types::Term;
 use crate::types::event::Event;
 use crate::types::message::Message;
 
@@ -89,7 +92,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::PeerCannotGreet => self.handle(Event::PeerCannotGreet),
             Input::Request(id, deadline, operation) => self.begin_request(id, deadline, operation),
             Input::Cancel(is_cancelled) => self.expire_requests(is_cancelled),
-            Input::Finished(Task::Decode(task)) => self.finish_receive(task),
+            Input::Finished(Task::Decode(task)) => {
+                if let Some(message) = self.writes.finish_decoding(&self.node, task, &mut self.effects) {
+                    self.handle_message(message);
+                }
+            }
             Input::Finished(Task::Machine(task)) => self.finish_task(task),
             Input::Finished(Task::Snapshot(task)) => self.snapshots.finish_task(task, &mut self.effects),
             Input::Applying if self.machine.has_task_seen_tick() => self.record_progress(),
@@ -110,12 +117,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn unreachable(&mut self, peer: NodeId) {
-        // Forwarded batches may be among the lost messages, so they are sent again without waiting for their timeout.
-        if self.node.leader() == Some(peer) {
-            self.own_writes.window.messages_lost();
-        }
+        self.writes.on_unreachable(&self.node, peer);
         self.activity.record();
-        self.forget_older_release(peer);
+        self.upgrades.forget_older_release(peer);
         self.handle(Event::Unreachable(peer));
     }
 
@@ -135,6 +139,44 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.end_read(Some(Reply { request, outcome: Outcome::Refused(refusal) }));
         }
         self.settle();
+    }
+
+    /// Queues a command. `needs` is the result of [`check_command`](StateMachine::check_command).
+    pub(super) fn submit(
+        &mut self,
+        request: RequestId,
+        command: &[u8],
+        needs: Option<CommandNeeds>,
+        term: Option<Term>,
+    ) {
+        let state = self.target_state();
+        let queued =
+            self.writes.check(&self.node, command.len(), needs, term, state, self.has_left()).and_then(|needs| {
+                // The quota does not apply to other commands, so that clients can still delete data from a full state.
+                if needs.may_grow {
+                    let usage = &self.machine.facts().usage;
+                    self.snapshots.check_growth(
+                        &self.node,
+                        command.len(),
+                        &needs,
+                        usage,
+                        self.writes.pending_bytes(),
+                    )?;
+                }
+                self.writes.push(request, command, &needs, term, state)
+            });
+        if let Err(refusal) = queued {
+            self.effects.reply(request, Outcome::Refused(refusal));
+        }
+    }
+
+    /// Handles a message, or queues a task if it has commands to decode.
+    fn receive(&mut self, message: Message) {
+        self.activity.receive(&message);
+        match bytes_to_decode(&message) {
+            Some(bytes) => self.writes.queue_decoding(message, bytes),
+            None => self.handle_message(message),
+        }
     }
 
     pub(super) fn dry_run(&mut self, request: RequestId, version: u32) {

@@ -310,7 +310,7 @@ impl<M: StateMachine> Machine<M> {
 
     /// The active version. It is at least 1, also before the first batch has set one.
     pub(super) fn active_version(&self) -> u32 {
-        self.apply_state.version().max(1)
+        self.apply_state.active_version()
     }
 
     /// The version of this server's state. It is behind the active one while a task migrates.

@@ -246,7 +246,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A process with the id of a member but another disk must not report in its name.
         let is_other_disk = !self.node.incarnation_of(from).matches(message.from_incarnation);
         if !is_other_disk {
-            self.record_versions(from, body.versions);
+            self.upgrades.record_versions(&self.node, from, body.versions);
         }
 
         // The order of the arms matters: each guard protects all arms below it.
@@ -279,7 +279,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::Address | Content::Trial(..) | Content::AskClock(_) | Content::Clock(..) => {}
             // Every cluster message carries the sender's versions, so one without further content is the response.
             Content::AskVersions => self.effects.send(from, Content::Address),
-            Content::Tried(token, failed) => self.on_tried(from, *token, failed),
+            Content::Tried(token, failed) => {
+                // The sender may have been upgraded in the meantime. Its response then proves nothing about the older release.
+                if self.upgrades.members_with_oldest_release(&self.node, self.machine.apply_state()).contains(&from) {
+                    self.writes.on_tried(*token, failed, &mut self.effects);
+                }
+            }
             Content::Request(_) | Content::ReplaceDisk(_) if self.node.as_leader().is_none() => {
                 self.refer_to_leader(from);
             }
@@ -304,7 +309,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::AskDigest(_) | Content::AskDigestEntry(_) | Content::AskWholeDigest(_) | Content::Blocked(_) => {
                 self.machine.receive(&self.node, from, content, &mut self.effects);
             }
-            Content::WholeDigest(index, digest) => self.on_whole_digest(from, versions, *index, *digest),
+            Content::WholeDigest(index, digest) => {
+                self.upgrades.on_whole_digest(&self.node, from, versions, *index, *digest)
+            }
             Content::AskLinks(token) => self.on_ask_links(from, *token),
             Content::Links(token, reached) => self.on_links(from, *token, reached),
             Content::AskHealth(token) => self.on_ask_health(from, *token),

@@ -8,7 +8,7 @@ use super::Replica;
 use super::effects::Outgoing;
 use super::request::RequestId;
 use super::stepper::StepObserver;
-use super::writes::{CATCH_UP_READ, CatchUp};
+use super::writes::CATCH_UP_READ;
 use crate::replica::request::{Outcome, Reply};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -17,6 +17,7 @@ use crate::types::action::Action;
 use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::notice::Notice;
+use bytes::Bytes;
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Calls `before` with the event of each step of the node, and `after` with its actions, before they are performed.
@@ -87,7 +88,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn adopt_restored_snapshot(&mut self) {
         let Some(snapshot) = self.node.incoming_snapshot() else { return };
         self.machine.on_restored(&snapshot.meta);
-        self.own_writes.restored(&snapshot.meta.apply_state.origins, &mut self.effects.replies);
+        self.writes.on_restored(&snapshot.meta.apply_state.origins, &mut self.effects);
         self.snapshots.on_restored(snapshot.next_offset, self.node.leader());
     }
 
@@ -111,8 +112,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.effects.notice(Notice::Halted(fault));
             }
             // This read has no caller: it shows whether this follower may forward its writes (`writes.rs`).
-            Action::ReadReady { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Done,
-            Action::ReadFailed { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Failed,
+            Action::ReadReady { read: CATCH_UP_READ, .. } => self.writes.end_catch_up(true),
+            Action::ReadFailed { read: CATCH_UP_READ, .. } => self.writes.end_catch_up(false),
             Action::ReadReady { read, kind, .. } => {
                 let reply = self.reads.confirm(&self.node, read, kind, self.freshness());
                 self.end_read(reply);
@@ -121,8 +122,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let reply = self.reads.end(read, Outcome::Refused(reason), self.freshness());
                 self.end_read(reply);
             }
-            Action::Forwarded { from, payload } => self.on_forwarded(from, payload),
-            Action::ForwardConfirmed(response) => self.own_writes.confirm(&response),
+            Action::Forwarded { from, payload } => self.writes.on_forwarded(from, payload, &mut self.effects),
+            Action::ForwardConfirmed(response) => self.writes.on_confirmed(&response),
             // Neither needs a reaction. A batch is recognized by its number when it applies, and `due_bytes` has
             // checked that the node accepts the proposal.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
@@ -139,7 +140,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Runs the follow-ups of a change that the node reports.
     fn follow_node(&mut self, change: &Notice) {
         match change {
-            Notice::RoleChanged { .. } => self.on_leader_changed(),
+            Notice::RoleChanged { .. } => self.after_leader_change(),
             Notice::MembershipChanged(members) => self.on_membership_changed(members),
             Notice::ClusterFounded => self.on_founded(),
             Notice::SnapshotInstalled { .. } => self.snapshots.end(&self.node, false),
@@ -159,11 +160,32 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.send_queued();
     }
 
+    /// Drops all that is valid only under one leader, after a change of this server's role or of its leader.
+    fn after_leader_change(&mut self) {
+        // While the queued entries of a former leader still arrive, the followers would elect no new one.
+        let was_leader = self.stepper.record_role(self.node.role());
+        if was_leader {
+            self.transport.discard_data();
+        }
+        self.writes.on_leader_changed();
+        self.lag.reset();
+        self.clocks.on_leader_changed();
+        self.upgrades.on_leader_changed(&self.node, self.machine.apply_state(), &mut self.effects);
+        self.machine.on_leader_changed(&self.node);
+        self.snapshots.on_leader_changed();
+    }
+
+    /// Appends a batch without commands that has this leader's stamp.
+    pub(super) fn append(&mut self, payload: Bytes) {
+        self.handle(Event::Propose([payload].into()));
+        self.clocks.record_entry(&self.node);
+    }
+
     /// Gives each waiting request its reply, and ends all work.
     fn after_halt(&mut self) {
         self.snapshots.end(&self.node, true);
         self.transport.discard_data();
-        self.own_writes.halt(&mut self.effects.replies);
+        self.writes.on_halted(&mut self.effects);
         self.release_held_reads();
         // This also covers the reads that were just released: the state of a halted server may be wrong.
         self.revoke_reads(Refusal::Halted);

@@ -24,8 +24,6 @@ pub(crate) struct Shares {
     pub(crate) transfer_permit: Permit,
     /// Whether several groups were writing at the previous tick.
     pub(crate) is_disk_busy: bool,
-    /// The share of [`Limits::max_queued_bytes`]. Forwarded commands count at their origin.
-    pub(super) queued_bytes: usize,
     /// Whether the group was counted as heavy at its last poll.
     pub(crate) was_heavy: bool,
     /// The arguments of the last call of `share_budgets`.
@@ -46,11 +44,10 @@ struct Budgets {
 impl Shares {
     pub(super) const fn new(config: &Config, limits: &Limits) -> Self {
         let Config { max_uncommitted_bytes, cache_bytes, tail_bytes, .. } = *config;
-        let Limits { max_queued_bytes, snapshot_every_bytes, .. } = *limits;
+        let Limits { snapshot_every_bytes, .. } = *limits;
         Self {
             transfer_permit: Permit::Unlimited,
             is_disk_busy: false,
-            queued_bytes: max_queued_bytes,
             was_heavy: false,
             divisors: (1, 1),
             whole: Budgets { max_uncommitted_bytes, cache_bytes, tail_bytes, snapshot_every_bytes },
@@ -78,7 +75,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.shares.divisors = (groups, write_divisor);
 
         let whole = self.shares.whole;
-        self.shares.queued_bytes = share(self.limits.max_queued_bytes, write_divisor);
+        self.writes.set_queued_bytes(share(self.limits.max_queued_bytes, write_divisor));
         self.snapshots.set_interval(whole.snapshot_every_bytes.map(|bytes| share(bytes, groups)));
         self.handle(Event::SetLimits {
             max_uncommitted_bytes: share(whole.max_uncommitted_bytes, write_divisor),
@@ -89,7 +86,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the waiting commands fill half of the smallest share that this group can get.
     pub(crate) fn is_heavy(&self, groups: usize) -> bool {
-        let waiting_bytes = self.own_writes.bytes().max(self.proposal_bytes());
+        let waiting_bytes = self.writes.pending_bytes().max(self.proposal_bytes());
         // While other groups are heavy, this one gets only half of an equal share. Half of that is a quarter.
         let equal_share = share(self.limits.max_queued_bytes, groups);
         waiting_bytes > equal_share / 4

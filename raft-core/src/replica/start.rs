@@ -1,7 +1,5 @@
 //! The start of a replica: it checks its configuration and its log, and loads the state.
 
-use alloc::collections::VecDeque;
-
 use super::activity::Activity;
 use super::callers::Callers;
 use super::clocks::Clocks;
@@ -9,7 +7,6 @@ use super::decoding;
 use super::effects::Effects;
 use super::machine::Machine;
 use super::members::{self, Members};
-use super::pipelining::Pipeline;
 use super::readiness::{LagMonitor, WriteMonitor};
 use super::reads::Reads;
 use super::shares::Shares;
@@ -18,10 +15,7 @@ use super::stepper::Stepper;
 use super::stop::Stop;
 use super::supervision::Supervision;
 use super::upgrades::Upgrades;
-use super::writes::CatchUp;
-use super::writes::forwarded::ForwardedWrites;
-use super::writes::open_batch::OpenBatch;
-use super::writes::own::OwnWrites;
+use super::writes::Writes;
 use super::{Clients, Limits, Replica};
 use crate::node::Node;
 use crate::traits::state_machine::StateMachine;
@@ -75,31 +69,24 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             applied_bytes: sizes.applied_bytes,
         };
         let snapshots = Snapshots::new(limits, &node.storage().snapshot_meta()?, state);
-        let own_writes = OwnWrites::new(node.id(), boot_id, &limits);
+        let writes = Writes::new(node.id(), boot_id, limits, state.check_command, versions);
         let mut replica = Self {
             machine,
             clients: Clients { are_watching: true, ..Clients::default() },
             callers: Callers::default(),
-            batch: OpenBatch::default(),
             activity: Activity::new(node.config()),
             stop: Stop::default(),
             clocks: Clocks::new(&node),
             snapshots,
             members: Members::new(&node),
-            upgrades: Upgrades::default(),
+            upgrades: Upgrades::new(versions, limits.compares_states()),
             shares: Shares::new(node.config(), &limits),
             stepper: Stepper::new(&node),
             effects,
             node,
             transport,
             limits,
-            own_writes,
-            forwarded_writes: ForwardedWrites::default(),
-            decode_tasks: VecDeque::new(),
-            decoding_bytes: 0,
-            has_backlog: false,
-            pipeline: Pipeline::default(),
-            catch_up: CatchUp::Unknown,
+            writes,
             lag: LagMonitor::default(),
             write_monitor: WriteMonitor::default(),
             reads: Reads::default(),

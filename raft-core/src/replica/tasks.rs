@@ -45,7 +45,7 @@ impl<M: StateMachine> Task<M> {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The next task that is due. Take all of them after each [`poll`](Self::poll).
     pub fn next_task(&mut self) -> Option<Task<M>> {
-        if let Some(task) = self.decode_tasks.pop_front() {
+        if let Some(task) = self.writes.next_decode_task() {
             return Some(Task::Decode(task));
         }
         if let Some(task) = self.take_machine_task() {
@@ -62,7 +62,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             if let Some(task) = self.next_task() {
                 let task = task.run(&mut |request| self.serve(request));
                 self.accept(now, Input::Finished(task));
-            } else if !self.batch.is_open() {
+            } else if self.writes.wait_for_open_batch().is_none() {
                 return;
             }
         }
@@ -80,7 +80,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let must_flush = self.snapshots.begin_flush(&self.node, &self.machine_state());
             let interval = Interval { applied_bytes: self.snapshots.applied_bytes(), must_flush };
             let claim = |entry: &_, applies, origins: &_, effects: &mut Effects| {
-                self.own_writes.claim(entry, applies, origins, &mut effects.replies)
+                self.writes.claim(entry, applies, origins, effects)
             };
             let bytes = self.machine.add_entries(&self.node, &mut task, unread, interval, claim, &mut self.effects);
             self.snapshots.count_applied(bytes);
@@ -90,7 +90,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn finish_task(&mut self, task: MachineTask<M>) {
         let TaskResult { work_bytes, flushed, frozen } = self.machine.finish_task(&self.node, task, &mut self.effects);
-        self.own_writes.pending_cost.finish_applying();
+        self.writes.on_applied();
         if let Some(refusal) = self.machine.dispute() {
             self.after_dispute(refusal);
         }

@@ -1,23 +1,30 @@
 //! Rolling upgrades, during which the members run different releases.
 //!
-//! * `versions.rs`: the members report their versions, and the leader activates one that all of them support.
-//! * `upgrade_check.rs`: the leader compares the states before an activation.
-//! * `trials.rs`: an older release decodes a batch before it enters the log.
+//! This part owns what the other servers have reported about their releases. It promises that a version is only activated
+//! if all members have recently reported that they support it (`versions.rs`), and have equal states
+//! (`upgrade_check.rs`).
 
-mod trials;
-mod upgrade_check;
-mod versions;
-
-use trials::Trial;
+use crate::types::version::Versions;
 use upgrade_check::UpgradeCheck;
 use versions::VersionReports;
 
-/// The state of the submodules. It is not stored, so a restart clears it.
-#[derive(Debug, Default)]
+mod upgrade_check;
+mod versions;
+
+/// The reports about releases. They aren't stored, so a restart clears them.
+#[derive(Debug)]
 pub(super) struct Upgrades {
-    pub(super) versions: VersionReports,
+    /// The versions that this release supports.
+    supported: Versions,
+    /// Whether the servers compare the digests of their states.
+    compares_states: bool,
+    versions: VersionReports,
     /// Leader only: the last comparison of the states before an activation.
     upgrade_check: Option<UpgradeCheck>,
-    /// The batch of this server that an older release must decode before it enters the log.
-    trial: Option<Trial>,
+}
+
+impl Upgrades {
+    pub(super) fn new(supported: Versions, compares_states: bool) -> Self {
+        Self { supported, compares_states, versions: VersionReports::default(), upgrade_check: None }
+    }
 }

@@ -8,13 +8,18 @@ use super::machine::Machine;
 use super::machine::backup::BackupReceiver;
 use super::permit::Permit;
 use super::reads::Freshness;
+use super::request::Outcome;
 use super::snapshots::MachineState;
+use super::writes::{FollowerState, LeaderState, TargetState};
 use crate::node::Node;
 use crate::node::status::SnapshotProgress;
+use crate::traits::state_machine::CommandNeeds;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::entry::batch::Stamp;
+use crate::types::error::Obstacle;
+use alloc::boxed::Box;
 
 // The views for callers.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -23,6 +28,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn timer_lag(&self) -> Option<Duration> {
         self.clocks.timer_lag(&self.node, timers(&self.machine, &self.node))
+    }
+
+    /// Whether to pass a write of this size to the replica now. Otherwise keep it until earlier ones are applied: it
+    /// would be refused as [`Overloaded`](crate::error::Refusal::Overloaded), or would delay the
+    /// [urgent](CommandNeeds::is_urgent) commands behind it. There is always room for a write that would be refused
+    /// anyway, because it's too large or because this server refuses all writes.
+    #[must_use]
+    pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
+        self.writes.has_room(&self.node, bytes, needs, self.target_state())
+    }
+
+    /// Returns the *cost* of a command: one number for its work, its size and its growth.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn cost_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
+        self.writes.cost_of(bytes, needs, self.target_state())
     }
 
     /// The time since 1970 by the voters' wall clocks, as of the last [`poll`](Self::poll). It's this server's own
@@ -72,7 +93,69 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The stamp for the batches that this leader appends now.
     pub(super) fn stamp(&self) -> Stamp {
         let adopts_new_rules = self.machine.apply_state().version() == 0;
-        Stamp { version: self.version_for_stamp(), adopts_new_rules, ..self.clocks.stamp() }
+        Stamp {
+            version: self.upgrades.version_for_stamp(&self.node, self.machine.apply_state()),
+            adopts_new_rules,
+            ..self.clocks.stamp()
+        }
+    }
+
+    /// Returns the outcome of an activation that ends now, if this server has the entry that activates `version`, or a
+    /// leader has confirmed it. It must not suggest that nothing was done.
+    pub(super) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
+        if version <= self.machine.migrated_version() {
+            return Some(Outcome::Done);
+        }
+        let version = if is_confirmed || version <= self.machine.active_version() {
+            version
+        } else if self.machine.has_failed_to_migrate(&self.node) && self.machine.facts().versions.contains(version) {
+            // An activation is committed, but perhaps of a lower version than the requested one.
+            self.machine.migrated_version() + 1
+        } else {
+            return None;
+        };
+        let id = self.node.id();
+        let obstacle = match self.machine.fault(&self.node) {
+            Some(fault) => Obstacle::Halted { id, version, fault: Box::new(fault) },
+            None => Obstacle::Migrating { id, version },
+        };
+        Some(Outcome::Blocked(Box::new(obstacle)))
+    }
+
+    pub(super) fn target_state(&self) -> TargetState {
+        TargetState {
+            refusal: self.machine.refusal(&self.node),
+            active_version: self.machine.active_version(),
+            has_size: self.machine.facts().usage.size.is_some(),
+        }
+    }
+
+    pub(super) fn leader_state(&self) -> LeaderState {
+        let Self { node, machine, clocks, .. } = self;
+        LeaderState {
+            is_blocked: machine.blocked_at(node).is_some(),
+            is_machine_behind: machine.is_behind(node),
+            has_date: !clocks.awaits_second_clock(node),
+            is_disk_writing: self.stepper.is_writing(),
+            is_timer_due: clocks.is_timer_due(node, timers(machine, node)),
+        }
+    }
+
+    pub(super) fn follower_state(&self) -> FollowerState {
+        FollowerState { time: self.clocks.monotonic(), is_leaving: self.is_leaving() }
+    }
+
+    /// Returns the size of the batches that may be proposed or forwarded now.
+    pub(super) fn due_bytes(&self) -> usize {
+        match self.node.as_leader() {
+            Some(_) => self.writes.bytes_to_propose(&self.node, self.leader_state()),
+            None => self.writes.bytes_to_forward(&self.node, self.follower_state()),
+        }
+    }
+
+    /// Returns the size of all entries that wait for this leader's log, or 0 on another server.
+    pub(super) fn proposal_bytes(&self) -> usize {
+        self.node.as_leader().map_or(0, |_| self.writes.proposal_bytes(self.leader_state()))
     }
 
     pub(super) fn freshness(&self) -> Freshness {
@@ -103,10 +186,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(crate) const fn snapshot_permit_mut(&mut self) -> &mut Permit {
         self.snapshots.permit_mut()
-    }
-
-    pub(super) fn is_timer_due(&self) -> bool {
-        self.clocks.is_timer_due(&self.node, timers(&self.machine, &self.node))
     }
 }
 

@@ -21,6 +21,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
 use crate::types::action::RoleName;
+use crate::types::entry::batch::{Batch, Stamp};
 use crate::types::entry::skip::SkipDecision;
 use crate::types::error::{Obstacle, Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
@@ -133,7 +134,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Plans the change of an attempt, and decides by the attempt's version whether to begin it.
     fn judge(&mut self, from: NodeId, Attempt { change, version, .. }: &Attempt) -> Result<Verdict, Refusal> {
-        let plan = self.plan(change).inspect_err(|refusal| self.ask_again(change, *refusal))?;
+        let plan = self.plan(change).inspect_err(|refusal| {
+            for (id, address) in self.upgrades.ask_again(&self.node, change, *refusal, &mut self.effects) {
+                self.record_new_server(id, address);
+            }
+        })?;
         // A non-member may only ask to be added itself. It must not change the other members (fault N6).
         if !self.node.configuration().is_member(from) && change.member() != Some(from) {
             return Err(Refusal::NoMember { id: from });
@@ -170,8 +175,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.handle(Event::ChangeMembership(change));
             }
             Plan::Transfer(target) => self.handle(Event::TransferLeadership(target)),
-            Plan::Activate(version) => self.activate(version),
-            Plan::Decide(decision) => self.propose([decision.into_payload()].into()),
+            Plan::Activate(version) => {
+                self.upgrades.begin_activation(&self.node, version, &mut self.effects);
+                let stamp = Stamp { version, activates: true, adopts_new_rules: true, ..self.stamp() };
+                self.append(stamp.put_on(Batch::default().into_payload()));
+            }
+            Plan::Decide(decision) => self.append(decision.into_payload()),
         }
     }
 
@@ -209,7 +218,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             ClusterRequest::SetMembers(ref change) => return self.plan_to_set(change),
             // `Unchanged` and `NoMember` confirm a change, so they must describe the final, committed configuration.
             _ if let Err(refusal) = self.check_settled() => Err(refusal),
-            ClusterRequest::Activate { version } => self.check_activation(version).map(|()| Plan::Activate(version)),
+            ClusterRequest::Activate { version } => self
+                .upgrades
+                .check_activation(
+                    &self.node,
+                    version,
+                    self.machine.apply_state(),
+                    !self.clocks.awaits_second_clock(&self.node),
+                )
+                .map(|()| Plan::Activate(version)),
             ClusterRequest::Skip(step) => {
                 self.machine.check_decision(&self.node, SkipDecision::Skip(step)).map(Plan::Decide)
             }
@@ -252,7 +269,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         for id in change.voters.iter().chain(&change.learners) {
             if !self.node.configuration().is_member(*id) {
-                self.check_new_member(*id)?;
+                self.upgrades.check_new_member(&self.node, *id, self.machine.apply_state())?;
             }
         }
         Ok(Plan::Change { change: change.clone(), deferred: None })
@@ -272,7 +289,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::Unchanged);
         }
         if !current.is_member(id) {
-            self.check_new_member(id)?;
+            self.upgrades.check_new_member(&self.node, id, self.machine.apply_state())?;
         }
 
         let mut addresses = if address.is_empty() { Vec::new() } else { Vec::from([(id, String::from(address))]) };

@@ -252,8 +252,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
         };
         // The new machine may run another release than the old one.
-        self.record_versions(id, versions);
-        self.check_new_member(id)?;
+        self.upgrades.record_versions(&self.node, id, versions);
+        self.upgrades.check_new_member(&self.node, id, self.machine.apply_state())?;
 
         // The sender first needs this response, to learn its old disk and its role.
         if !names(named, member.disk) {

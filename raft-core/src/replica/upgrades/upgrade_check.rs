@@ -12,10 +12,10 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use super::Upgrades;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::error::Refusal;
 use crate::types::message::cluster_request::Content;
 use crate::types::version::Versions;
@@ -23,7 +23,7 @@ use crate::types::{Digest, LogIndex, NodeId, Term};
 
 /// The whole digests that a leader has collected for one entry.
 #[derive(Debug)]
-pub(in crate::replica) struct UpgradeCheck {
+pub(super) struct UpgradeCheck {
     term: Term,
     index: LogIndex,
     /// The tick of the last question.
@@ -40,17 +40,17 @@ struct Report {
     digest: Option<Digest>,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+impl Upgrades {
     /// Checks on the leader that all members have recently reported equal states, with a release that has `version`.
-    pub(in crate::replica) fn check_equal_states(&self, version: u32) -> Result<(), Refusal> {
-        if !self.limits.compares_states() {
+    pub(super) fn check_equal_states(&self, node: &Node<impl Storage>, version: u32) -> Result<(), Refusal> {
+        if !self.compares_states {
             return Ok(());
         }
 
         let mut first_of_release = BTreeMap::new();
-        for id in self.node.configuration().members() {
+        for id in node.configuration().members() {
             // A late message from before a rollback may have claimed the version. This report answers our question.
-            let report = self.upgrade_report(id).filter(|report| report.release >= version);
+            let report = self.upgrade_report(node, id).filter(|report| report.release >= version);
             let Some(Report { release, digest: Some(digest) }) = report else {
                 return Err(Refusal::UnknownState { id });
             };
@@ -65,24 +65,26 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Asks the members whose digests are missing. Begins a new check if the current one cannot get a result.
-    pub(in crate::replica) fn ask_for_whole_digests(&mut self) {
-        let members = self.node.configuration().members();
+    pub(super) fn ask_for_whole_digests(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        let members = node.configuration().members();
         // If all have responded and a digest is still missing, a member has passed the entry. A new check waits for all
         // responses, so that the digests of a slow member do not pile up.
-        if self.current_upgrade_check().is_none() || members.iter().all(|id| self.upgrade_report(*id).is_some()) {
-            self.upgrades.upgrade_check = None;
+        if self.current_upgrade_check(node).is_none()
+            || members.iter().all(|id| self.upgrade_report(node, *id).is_some())
+        {
+            self.upgrade_check = None;
         }
-        let term = self.node.current_term();
-        let index = self.node.log().last().index;
-        let now = self.node.now();
+        let term = node.current_term();
+        let index = node.log().last().index;
+        let now = node.now();
         let new = UpgradeCheck { term, index, last_asked: now, reports: BTreeMap::new() };
-        let check = self.upgrades.upgrade_check.get_or_insert(new);
+        let check = self.upgrade_check.get_or_insert(new);
         check.last_asked = now;
 
         let index = check.index;
         for id in members {
-            if self.upgrade_report(id).is_none() {
-                self.effects.send(id, Content::AskWholeDigest(index));
+            if self.upgrade_report(node, id).is_none() {
+                effects.send(id, Content::AskWholeDigest(index));
             }
         }
     }
@@ -90,28 +92,28 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Records the response of a member, which may be this leader.
     pub(in crate::replica) fn on_whole_digest(
         &mut self,
+        node: &Node<impl Storage>,
         from: NodeId,
         versions: Versions,
         index: LogIndex,
         digest: Option<Digest>,
     ) {
-        if let Some(check) = &mut self.upgrades.upgrade_check
+        if let Some(check) = &mut self.upgrade_check
             && check.index == index
-            && self.node.configuration().is_member(from)
+            && node.configuration().is_member(from)
         {
             check.reports.insert(from, Report { release: versions.newest, digest });
         }
     }
 
-    fn upgrade_report(&self, id: NodeId) -> Option<Report> {
-        self.current_upgrade_check()?.reports.get(&id).copied()
+    fn upgrade_report(&self, node: &Node<impl Storage>, id: NodeId) -> Option<Report> {
+        self.current_upgrade_check(node)?.reports.get(&id).copied()
     }
 
     /// Returns the last check, unless it has expired or is from an earlier term.
-    fn current_upgrade_check(&self) -> Option<&UpgradeCheck> {
-        let check = self.upgrades.upgrade_check.as_ref()?;
-        let is_current =
-            check.term == self.node.current_term() && !self.node.is_older(check.last_asked, CHECK_TIMEOUTS);
+    fn current_upgrade_check(&self, node: &Node<impl Storage>) -> Option<&UpgradeCheck> {
+        let check = self.upgrade_check.as_ref()?;
+        let is_current = check.term == node.current_term() && !node.is_older(check.last_asked, CHECK_TIMEOUTS);
         if is_current { Some(check) } else { None }
     }
 }

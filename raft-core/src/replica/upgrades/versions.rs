@@ -12,18 +12,18 @@
 //! A report cannot prevent an operator from starting an old release a moment later. That server then stops, and keeps
 //! its files.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::replica::Replica;
-use crate::replica::request::Outcome;
-use crate::traits::state_machine::StateMachine;
+use super::Upgrades;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
-use crate::types::entry::batch::{Batch, Stamp};
-use crate::types::error::{Obstacle, Refusal};
+use crate::types::entry::apply_state::ApplyState;
+use crate::types::entry::batch::Batch;
+use crate::types::error::Refusal;
 use crate::types::message::cluster_request::{ClusterRequest, Content};
 use crate::types::notice::Notice;
 use crate::types::version::{PendingUpgrade, Versions};
@@ -31,7 +31,7 @@ use crate::types::{Entry, LogIndex, NodeId};
 
 /// The versions that other servers have reported.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct VersionReports {
+pub(super) struct VersionReports {
     /// The versions of each server, with the tick at which they were received.
     reports: BTreeMap<NodeId, (Versions, u64)>,
     /// The servers that are to be added, and have not responded, with the ticks of the first and the last question.
@@ -42,42 +42,20 @@ pub(in crate::replica) struct VersionReports {
     leader_changed: u64,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Returns the outcome of an activation that ends now, if this server has the entry that activates `version`, or a
-    /// leader has confirmed it. It must not suggest that nothing was done.
-    pub(in crate::replica) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
-        if version <= self.machine.migrated_version() {
-            return Some(Outcome::Done);
-        }
-        let version = if is_confirmed || version <= self.machine.active_version() {
-            version
-        } else if self.machine.has_failed_to_migrate(&self.node) && self.machine.facts().versions.contains(version) {
-            // An activation is committed, but perhaps of a lower version than the requested one.
-            self.machine.migrated_version() + 1
-        } else {
-            return None;
-        };
-        let id = self.node.id();
-        let obstacle = match self.machine.fault(&self.node) {
-            Some(fault) => Obstacle::Halted { id, version, fault: Box::new(fault) },
-            None => Obstacle::Migrating { id, version },
-        };
-        Some(Outcome::Blocked(Box::new(obstacle)))
-    }
-
+impl Upgrades {
     /// Returns the version that the leader puts on a batch: the active one.
     ///
     /// The first batch of a new cluster sets the active version. It has the configured or else the newest one, unless a
     /// member is known to lack it.
-    pub(in crate::replica) fn version_for_stamp(&self) -> u32 {
-        if self.machine.apply_state().version() > 0 {
-            return self.machine.apply_state().version();
+    pub(in crate::replica) fn version_for_stamp(&self, node: &Node<impl Storage>, state: &ApplyState) -> u32 {
+        if state.version() > 0 {
+            return state.version();
         }
 
-        let own = self.machine.facts().versions;
-        let mut version = self.node.config().initial_version.unwrap_or(own.newest).min(own.newest);
-        for (id, (versions, _)) in &self.upgrades.versions.reports {
-            if self.node.configuration().is_member(*id) {
+        let own = self.supported;
+        let mut version = node.config().initial_version.unwrap_or(own.newest).min(own.newest);
+        for (id, (versions, _)) in &self.versions.reports {
+            if node.configuration().is_member(*id) {
                 version = version.min(versions.newest);
             }
         }
@@ -86,49 +64,62 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the newer version that this release could activate, and the members that block it, for the status.
-    pub(in crate::replica) fn pending_upgrade(&self) -> Option<PendingUpgrade> {
-        let version = self.machine.facts().versions.newest;
+    pub(in crate::replica) fn pending_upgrade(
+        &self,
+        node: &Node<impl Storage>,
+        state: &ApplyState,
+    ) -> Option<PendingUpgrade> {
+        let version = self.supported.newest;
         // Version 0 means that the cluster has no version yet, so there is nothing to upgrade.
-        let is_older_active = (1..version).contains(&self.machine.apply_state().version());
+        let is_older_active = (1..version).contains(&state.version());
         if !is_older_active {
             return None;
         }
 
-        let mut blocked_by = self.node.configuration().members();
-        blocked_by.retain(|id| self.check_support(*id, version).is_err());
+        let mut blocked_by = node.configuration().members();
+        blocked_by.retain(|id| self.check_support(node, *id, version).is_err());
         Some(PendingUpgrade { version, blocked_by })
     }
 
     /// Reacts to a change of the leader: begins a new wait for the reports that are missing, and asks for them.
-    pub(in crate::replica) fn renew_version_reports(&mut self) {
-        self.upgrades.versions.activation = LogIndex(0);
-        self.upgrades.versions.leader_changed = self.node.now();
-        if self.awaits_versions() {
-            self.ask_for_versions();
+    pub(in crate::replica) fn on_leader_changed(
+        &mut self,
+        node: &Node<impl Storage>,
+        state: &ApplyState,
+        effects: &mut Effects,
+    ) {
+        self.versions.activation = LogIndex(0);
+        self.versions.leader_changed = node.now();
+        if self.awaits_versions(node, state) {
+            self.ask_for_versions(node, effects);
         }
     }
 
     /// Drops the report of an unreachable peer if it runs an older release. Writes must not wait for their trial on a
-    /// server that has stopped (`trials.rs`).
+    /// server that has stopped (`writes/trials.rs`).
     pub(in crate::replica) fn forget_older_release(&mut self, peer: NodeId) {
-        let own = self.machine.facts().versions;
-        self.upgrades.versions.reports.retain(|id, (versions, _)| *id != peer || versions.newest >= own.newest);
+        let own = self.supported;
+        self.versions.reports.retain(|id, (versions, _)| *id != peer || versions.newest >= own.newest);
     }
 
-    /// Returns the members that must decode a batch before it enters the log (`trials.rs`).
+    /// Returns the members that must decode a batch before it enters the log (`writes/trials.rs`).
     ///
     /// Of the members that have reported an older release than this server's, these have the oldest one that still
     /// supports the active version.
-    pub(in crate::replica) fn members_with_oldest_release(&self) -> Vec<NodeId> {
-        if !self.may_activate() {
+    pub(in crate::replica) fn members_with_oldest_release(
+        &self,
+        node: &Node<impl Storage>,
+        state: &ApplyState,
+    ) -> Vec<NodeId> {
+        if !self.may_activate(state) {
             return Vec::new();
         }
 
         // A release is identified by the newest version that it supports.
-        let older_versions = self.machine.active_version()..self.machine.facts().versions.newest;
-        let releases = self.upgrades.versions.reports.iter().map(|(id, (versions, _))| (*id, versions.newest));
+        let older_versions = state.active_version()..self.supported.newest;
+        let releases = self.versions.reports.iter().map(|(id, (versions, _))| (*id, versions.newest));
         let older =
-            releases.filter(|(id, newest)| older_versions.contains(newest) && self.node.configuration().is_member(*id));
+            releases.filter(|(id, newest)| older_versions.contains(newest) && node.configuration().is_member(*id));
         let oldest = older.clone().map(|(_, newest)| newest).min();
         older.filter(|(_, newest)| Some(*newest) == oldest).map(|(id, _)| id).collect()
     }
@@ -137,144 +128,171 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// After a start or a partition, this server lacks reports. It waits for them for an election timeout, once it has
     /// a leader.
-    pub(in crate::replica) fn awaits_versions(&self) -> bool {
-        let VersionReports { reports, leader_changed, .. } = &self.upgrades.versions;
-        self.may_activate()
-            && self.node.now().saturating_sub(*leader_changed) < self.node.election_timeouts(1)
-            && self.node.configuration().members().iter().any(|id| *id != self.node.id() && !reports.contains_key(id))
+    pub(in crate::replica) fn awaits_versions(&self, node: &Node<impl Storage>, state: &ApplyState) -> bool {
+        let VersionReports { reports, leader_changed, .. } = &self.versions;
+        self.may_activate(state)
+            && node.now().saturating_sub(*leader_changed) < node.election_timeouts(1)
+            && node.configuration().members().iter().any(|id| *id != node.id() && !reports.contains_key(id))
     }
 
     /// Records the versions in a cluster message. The limit of reports does not apply to members.
-    pub(in crate::replica) fn record_versions(&mut self, from: NodeId, versions: Versions) {
-        self.upgrades.versions.asked.remove(&from);
-        let reports = &mut self.upgrades.versions.reports;
-        if reports.len() < REPORTS_MAX || self.node.configuration().is_member(from) {
-            reports.insert(from, (versions, self.node.now()));
+    pub(in crate::replica) fn record_versions(&mut self, node: &Node<impl Storage>, from: NodeId, versions: Versions) {
+        self.versions.asked.remove(&from);
+        let reports = &mut self.versions.reports;
+        if reports.len() < REPORTS_MAX || node.configuration().is_member(from) {
+            reports.insert(from, (versions, node.now()));
         }
     }
 
     /// Drops expired reports, and asks for new ones during an upgrade.
-    pub(in crate::replica) fn tick_versions(&mut self) {
-        let now = self.node.now();
-        let lifetime = self.node.election_timeouts(REPORT_TIMEOUTS);
-        self.upgrades.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
+    pub(in crate::replica) fn tick(&mut self, node: &Node<impl Storage>, state: &ApplyState, effects: &mut Effects) {
+        let now = node.now();
+        let lifetime = node.election_timeouts(REPORT_TIMEOUTS);
+        self.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         // Without a recent question, the request to add a server has ended. A later request restarts the wait.
-        self.upgrades.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
+        self.versions.asked.retain(|_, asked| now.saturating_sub(asked.end) < lifetime);
 
         // The first tick after the start asks, and then one per election timeout. While writes wait for a report, every
         // heartbeat does.
-        let is_due = self.may_activate() && now.saturating_sub(1).is_multiple_of(self.node.election_timeouts(1));
-        if is_due || (self.awaits_versions() && self.node.is_heartbeat_due()) {
-            self.ask_for_versions();
+        let is_due = self.may_activate(state) && now.saturating_sub(1).is_multiple_of(node.election_timeouts(1));
+        if is_due || (self.awaits_versions(node, state) && node.is_heartbeat_due()) {
+            self.ask_for_versions(node, effects);
         }
     }
 
-    fn ask_for_versions(&mut self) {
-        let id = self.node.id();
-        for to in self.node.configuration().members().into_iter().filter(|to| *to != id) {
-            self.effects.send_with_address(to, id, Content::AskVersions);
+    fn ask_for_versions(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        let id = node.id();
+        for to in node.configuration().members().into_iter().filter(|to| *to != id) {
+            effects.send_with_address(to, id, Content::AskVersions);
         }
     }
 
     /// Whether an upgrade is in progress: this release supports several versions, and its newest one is not active yet.
-    fn may_activate(&self) -> bool {
-        let Versions { oldest, newest } = self.machine.facts().versions;
-        newest > self.machine.active_version().max(oldest)
+    fn may_activate(&self, state: &ApplyState) -> bool {
+        let Versions { oldest, newest } = self.supported;
+        newest > state.active_version().max(oldest)
     }
 
-    /// Checks on the leader that all members support `version`, and have the same state.
-    pub(in crate::replica) fn check_activation(&self, version: u32) -> Result<(), Refusal> {
-        if version <= self.machine.active_version() {
+    /// Checks on the leader that all members support `version`, and have the same state. `has_date` is whether
+    /// it can stamp an entry.
+    pub(in crate::replica) fn check_activation(
+        &self,
+        node: &Node<impl Storage>,
+        version: u32,
+        state: &ApplyState,
+        has_date: bool,
+    ) -> Result<(), Refusal> {
+        if version <= state.active_version() {
             return Err(Refusal::Unchanged);
         }
-        self.check_no_activation()?;
+        self.check_no_activation(node, state)?;
         // The leader comes first. If it lacks the version itself, the refusal names it and not a silent member.
-        self.check_support(self.node.id(), version)?;
-        self.node.configuration().members().into_iter().try_for_each(|id| self.check_support(id, version))?;
-        if !self.node.has_free_space() {
+        self.check_support(node, node.id(), version)?;
+        node.configuration().members().into_iter().try_for_each(|id| self.check_support(node, id, version))?;
+        if !node.has_free_space() {
             return Err(Refusal::DiskFull);
         }
-        self.check_equal_states(version)?;
+        self.check_equal_states(node, version)?;
 
         // The entry has a date. This refusal makes the origin ask again.
-        if self.clocks.awaits_second_clock(&self.node) {
+        if !has_date {
             return Err(Refusal::NoCommitInTerm);
         }
 
         // The node must accept the entry, which is an empty batch. The proposal itself is not empty (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
-        self.node.proposal_refusal(false, entry_bytes).map_or(Ok(()), Err)
+        node.proposal_refusal(false, entry_bytes).map_or(Ok(()), Err)
     }
 
-    /// Appends the entry that activates `version`: a batch without commands.
-    pub(in crate::replica) fn activate(&mut self, version: u32) {
-        let stamp = Stamp { version, activates: true, adopts_new_rules: true, ..self.stamp() };
-        self.upgrades.versions.activation = self.node.log().last().index.next();
-        self.effects.notice(Notice::Activating { version });
-        self.propose([stamp.put_on(Batch::default().into_payload())].into());
+    /// Records that the next entry of this leader's log activates `version`.
+    pub(in crate::replica) fn begin_activation(
+        &mut self,
+        node: &Node<impl Storage>,
+        version: u32,
+        effects: &mut Effects,
+    ) {
+        self.versions.activation = node.log().last().index.next();
+        effects.notice(Notice::Activating { version });
     }
 
     /// Checks on the leader that a new member supports the active version. A server can be added before it runs: at
     /// once with version 1, for which no release is too old, and otherwise after it has not responded for
     /// [`discovery_ticks`](crate::Config::discovery_ticks), in which the transport can connect.
-    pub(in crate::replica) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
-        self.check_no_activation()?;
-        let waited = self.upgrades.versions.asked.get(&id).map(|asked| self.node.now().saturating_sub(asked.start));
-        let is_silent = waited.is_some_and(|ticks| ticks >= self.node.config().discovery_ticks.into());
-        match self.check_support(id, self.machine.active_version()) {
-            Err(Refusal::UnknownVersions { .. }) if self.machine.active_version() == 1 || is_silent => Ok(()),
+    pub(in crate::replica) fn check_new_member(
+        &self,
+        node: &Node<impl Storage>,
+        id: NodeId,
+        state: &ApplyState,
+    ) -> Result<(), Refusal> {
+        self.check_no_activation(node, state)?;
+        let waited = self.versions.asked.get(&id).map(|asked| node.now().saturating_sub(asked.start));
+        let is_silent = waited.is_some_and(|ticks| ticks >= node.config().discovery_ticks.into());
+        match self.check_support(node, id, state.active_version()) {
+            Err(Refusal::UnknownVersions { .. }) if state.active_version() == 1 || is_silent => Ok(()),
             result => result,
         }
     }
 
     /// Makes sure that the retry of a request finds a new report, if the request was refused for the versions or the
-    /// state of a server.
-    pub(in crate::replica) fn ask_again(&mut self, request: &ClusterRequest, refusal: Refusal) {
+    /// state of a server. Returns the servers that it has asked and that the request adds, with their addresses.
+    pub(in crate::replica) fn ask_again(
+        &mut self,
+        node: &Node<impl Storage>,
+        request: &ClusterRequest,
+        refusal: Refusal,
+        effects: &mut Effects,
+    ) -> Vec<(NodeId, String)> {
+        let mut newcomers = Vec::new();
         match refusal {
             // The operator may upgrade the new member before its report expires.
             Refusal::UnsupportedVersion { id, .. } if request.address_of_added(id).is_some() => {
-                self.upgrades.versions.reports.remove(&id);
+                self.versions.reports.remove(&id);
             }
             // The refusal names only the first of the new servers. The waits for all of them must run together.
             Refusal::UnknownVersions { .. } if let ClusterRequest::SetMembers(change) = request => {
                 for id in change.voters.iter().chain(&change.learners) {
-                    if !self.node.configuration().is_member(*id) {
-                        self.ask_for_versions_of(*id, request);
+                    if !node.configuration().is_member(*id) {
+                        newcomers.extend(self.ask_for_versions_of(node, *id, request, effects));
                     }
                 }
             }
-            Refusal::UnknownVersions { id } => self.ask_for_versions_of(id, request),
-            Refusal::UnknownState { .. } => self.ask_for_whole_digests(),
+            Refusal::UnknownVersions { id } => newcomers.extend(self.ask_for_versions_of(node, id, request, effects)),
+            Refusal::UnknownState { .. } => self.ask_for_whole_digests(node, effects),
             _ => {}
         }
+        newcomers
     }
 
-    /// Asks a member, or a server that `request` adds.
-    fn ask_for_versions_of(&mut self, id: NodeId, request: &ClusterRequest) {
-        // A new server is not in the configuration yet, so only the request has its address. The time of the first
-        // question tells `check_new_member` when to stop waiting.
-        if let Some(address) = request.address_of_added(id) {
-            let now = self.node.now();
-            self.record_new_server(id, address);
-            let asked = &mut self.upgrades.versions.asked;
-            if asked.len() < REPORTS_MAX || asked.contains_key(&id) {
-                asked.entry(id).or_insert(now..now).end = now;
-            }
+    /// Asks a member, or a server that `request` adds. Returns the latter with its address, which only the request has.
+    fn ask_for_versions_of(
+        &mut self,
+        node: &Node<impl Storage>,
+        id: NodeId,
+        request: &ClusterRequest,
+        effects: &mut Effects,
+    ) -> Option<(NodeId, String)> {
+        effects.send_with_address(id, node.id(), Content::AskVersions);
+        let address = request.address_of_added(id)?;
+        // The time of the first question tells `check_new_member` when to stop waiting.
+        let now = node.now();
+        let asked = &mut self.versions.asked;
+        if asked.len() < REPORTS_MAX || asked.contains_key(&id) {
+            asked.entry(id).or_insert(now..now).end = now;
         }
-        self.effects.send_with_address(id, self.node.id(), Content::AskVersions);
+        Some((id, address))
     }
 
     /// Checks that the active version is certain. It is not while the log may have an activation that is not applied
     /// yet.
-    fn check_no_activation(&self) -> Result<(), Refusal> {
-        let is_certain = !self.may_activate() || self.node.has_applied_as_leader(self.upgrades.versions.activation);
+    fn check_no_activation(&self, node: &Node<impl Storage>, state: &ApplyState) -> Result<(), Refusal> {
+        let is_certain = !self.may_activate(state) || node.has_applied_as_leader(self.versions.activation);
         if is_certain { Ok(()) } else { Err(Refusal::ChangeInProgress) }
     }
 
     /// Checks that server `id` supports `version`, by its last report.
-    fn check_support(&self, id: NodeId, version: u32) -> Result<(), Refusal> {
-        let reported = || self.upgrades.versions.reports.get(&id).map(|(versions, _)| *versions);
-        let versions = if id == self.node.id() { Some(self.machine.facts().versions) } else { reported() };
+    fn check_support(&self, node: &Node<impl Storage>, id: NodeId, version: u32) -> Result<(), Refusal> {
+        let reported = || self.versions.reports.get(&id).map(|(versions, _)| *versions);
+        let versions = if id == node.id() { Some(self.supported) } else { reported() };
         let versions = versions.ok_or(Refusal::UnknownVersions { id })?;
         if versions.contains(version) { Ok(()) } else { Err(Refusal::UnsupportedVersion { id, version }) }
     }

@@ -16,14 +16,14 @@
 
 use core::time::Duration;
 
-use crate::replica::Replica;
-use crate::traits::state_machine::{CommandNeeds, StateMachine};
+use super::Writes;
+use crate::node::Node;
+use crate::traits::state_machine::CommandNeeds;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 
 /// The window of one origin, and the measurements that it's derived from.
 #[derive(Debug, Default)]
-pub(crate) struct CongestionWindow {
+pub(super) struct CongestionWindow {
     /// The size in bytes, before [`WindowBounds`] are applied. `None` stands for the largest initial size.
     bytes: Option<usize>,
     /// The size with which a burst begins, by the last commit in a quiet log. `None` before the first such commit.
@@ -40,13 +40,13 @@ pub(crate) struct CongestionWindow {
 
 /// The bytes of commands that have passed through a server since its start.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WriteCounts {
+pub(super) struct WriteCounts {
     /// Those that this server has accepted from its clients.
-    pub(crate) accepted: u64,
+    pub(super) accepted: u64,
     /// The part of `accepted` that still waits for its commit.
-    pub(crate) pending: usize,
+    pub(super) pending: usize,
     /// The committed entries of all origins.
-    pub(crate) committed: u64,
+    pub(super) committed: u64,
 }
 
 /// The range of a window, in bytes. `min` applies if it's the higher one.
@@ -73,30 +73,30 @@ struct LateCommit {
     committed: usize,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+impl Writes {
     /// Whether a command with these needs should wait, because this server already has as many uncommitted commands as
     /// the cluster can commit soon. Holding it back lets [urgent](CommandNeeds::is_urgent) commands overtake a bulk
-    /// load. `submit` accepts it either way.
+    /// load. `push` accepts it either way.
     ///
     /// This is `false` for an urgent command, and while less than half of
     /// [`max_command_bytes`](crate::replica::Limits::max_command_bytes) waits.
-    pub(super) fn should_hold_back(&self, needs: &CommandNeeds) -> bool {
-        !needs.is_urgent && self.own_writes.congestion.is_full(self.own_writes.bytes(), self.window_bounds())
+    pub(super) fn should_hold_back(&self, node: &Node<impl Storage>, needs: &CommandNeeds) -> bool {
+        !needs.is_urgent && self.own.congestion.is_full(self.own.bytes(), self.window_bounds(node))
     }
 
-    /// Ends and begins the measurements. The time must be current.
-    pub(in crate::replica) fn update_congestion(&mut self) {
-        let counts = self.own_writes.counts();
-        if let Some(timed) = self.own_writes.congestion.take_committed(counts) {
-            let bounds = self.window_bounds();
-            self.own_writes.congestion.adjust(timed, self.clocks.monotonic(), counts, bounds);
+    /// Ends and begins the measurements. `time` is monotonic.
+    pub(in crate::replica) fn update_congestion(&mut self, node: &Node<impl Storage>, time: Duration) {
+        let counts = self.own.counts();
+        if let Some(timed) = self.own.congestion.take_committed(counts) {
+            let bounds = self.window_bounds(node);
+            self.own.congestion.adjust(timed, time, counts, bounds);
         }
-        self.own_writes.congestion.time_new_commands(counts, self.clocks.monotonic());
+        self.own.congestion.time_new_commands(counts, time);
     }
 
-    fn window_bounds(&self) -> WindowBounds {
-        let has_followers = self.node.configuration().voters().len() > 1;
-        let in_flight = self.node.config().max_inflight_bytes;
+    fn window_bounds(&self, node: &Node<impl Storage>) -> WindowBounds {
+        let has_followers = node.configuration().voters().len() > 1;
+        let in_flight = node.config().max_inflight_bytes;
         let max = if has_followers { in_flight.saturating_mul(2) } else { self.limits.max_queued_bytes };
         WindowBounds { min: (self.limits.max_command_bytes / 2).max(1), max }
     }

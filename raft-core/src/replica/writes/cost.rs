@@ -1,7 +1,7 @@
 //! Admission control for writes: bounds the work and the growth that the log holds unapplied.
 //!
 //! A command in the log cannot be taken back, and all later writes wait for it. Without a bound, clients could fill the
-//! log with costly commands, hang up, and send more (fault P8). So `submit` asks `fits` first.
+//! log with costly commands, hang up, and send more (fault P8). So `push` asks `fits` first.
 //!
 //! Each command has a *cost*: one number for its work, its size and its growth. It counts at the *origin*, the server
 //! that has accepted the command, from the submission until that server has applied the command, or a later one.
@@ -16,20 +16,21 @@
 //! costs so much that the capacity is full once the unapplied commands could add 1/64 of the quota ([`QUOTA_SHARES`]).
 //! So the state exceeds the quota by at most that part and one command, for each start of a server.
 //!
-//! An origin may apply faster than the leader, and then has room again too early. So a leader that [falls
-//! behind](Replica::is_behind) appends no forwarded batches.
+//! An origin may apply faster than the leader, and then has room again too early. So a leader that falls
+//! behind appends no forwarded batches.
 
-use crate::replica::Replica;
+use super::TargetState;
+use super::Writes;
+use crate::node::Node;
 use crate::replica::request::Limits;
 use crate::replica::request::length_of;
-use crate::traits::state_machine::{CommandNeeds, StateMachine};
+use crate::traits::state_machine::CommandNeeds;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::entry::batch::Batch;
 
 /// The cost of the commands that this server has accepted, and that it may still have to apply.
 #[derive(Debug, Default)]
-pub(crate) struct PendingCost {
+pub(super) struct PendingCost {
     /// The limit of `total`. All costs are in the units of [`CommandNeeds::work`].
     capacity: u64,
     /// The cost for a byte of a command, or of its growth, if the state has a size.
@@ -45,36 +46,35 @@ pub(crate) struct PendingCost {
     applying: u64,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether to pass a write of this size to the replica now. Otherwise keep it until earlier ones are applied: it
-    /// would be refused as [`Overloaded`](crate::error::Refusal::Overloaded), or would delay the
-    /// [urgent](CommandNeeds::is_urgent) commands behind it. There is always room for a write that would be refused
-    /// anyway, because it's too large or because this server refuses all writes.
-    #[must_use]
-    pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
-        let refuses_all = || self.machine.refusal(&self.node).is_some();
-        let is_too_large = bytes > self.limits.max_command_bytes;
-        (self.fits(bytes, needs) && !self.should_hold_back(needs)) || is_too_large || refuses_all()
+impl Writes {
+    /// Whether a write of this size should be passed now, or would be refused anyway.
+    pub(in crate::replica) fn has_room(
+        &self,
+        node: &Node<impl Storage>,
+        bytes: usize,
+        needs: &CommandNeeds,
+        state: TargetState,
+    ) -> bool {
+        let is_refused = bytes > self.limits.max_command_bytes || state.refusal.is_some();
+        is_refused || (self.fits(bytes, needs, state) && !self.should_hold_back(node, needs))
     }
 
     /// Whether a command stays within the limits for the [size](Limits::max_queued_bytes) of the unapplied commands,
     /// and for their [cost](Self::cost_of). Always `true` once the submitted commands are applied.
-    pub(super) fn fits(&self, bytes: usize, needs: &CommandNeeds) -> bool {
-        let waiting = self.own_writes.bytes();
+    pub(super) fn fits(&self, bytes: usize, needs: &CommandNeeds, state: TargetState) -> bool {
+        let waiting = self.own.bytes();
         let with_command = waiting.saturating_add(Batch::counted_bytes(&[])).saturating_add(bytes);
         // A single command may exceed the limit. Otherwise it could never be accepted.
-        let size_fits = waiting == 0 || with_command <= self.shares.queued_bytes;
-        size_fits && self.own_writes.pending_cost.has_room(self.cost_of(bytes, needs))
+        let size_fits = waiting == 0 || with_command <= self.queued_bytes;
+        size_fits && self.own.pending_cost.has_room(self.cost_of(bytes, needs, state))
     }
 
     /// Returns the *cost* of a command: one number for its work, its size and its growth, in the units of
     /// [`CommandNeeds::work`]. It counts until the command is applied, also after it was cancelled.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn cost_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
-        let pending = &self.own_writes.pending_cost;
+    pub(in crate::replica) fn cost_of(&self, bytes: usize, needs: &CommandNeeds, state: TargetState) -> u64 {
+        let pending = &self.own.pending_cost;
         // A state that reports no size has no quota to protect.
-        let per_byte = if self.machine.facts().usage.size.is_some() { pending.per_byte } else { 1 };
+        let per_byte = if state.has_size { pending.per_byte } else { 1 };
         let memory = length_of(bytes.saturating_add(needs.growth)).saturating_mul(per_byte);
         let cost = length_of(needs.work).saturating_add(COMMAND_WORK).saturating_add(memory);
 
@@ -87,7 +87,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
 impl PendingCost {
     /// Derives the capacity and the cost per byte from the quota.
-    pub(crate) fn new(limits: &Limits) -> Self {
+    pub(super) fn new(limits: &Limits) -> Self {
         let quota = limits.max_state_bytes.unwrap_or(u64::MAX);
         // The work of a command includes its reply, which needs memory. So a small quota lowers the capacity.
         let capacity = (quota / 8).clamp(CAPACITY_MAX / 3, CAPACITY_MAX);
@@ -125,7 +125,7 @@ impl PendingCost {
     }
 
     /// Releases the cost of the batches in the task that has just ended.
-    pub(crate) fn finish_applying(&mut self) {
+    pub(super) fn finish_applying(&mut self) {
         self.total = self.total.saturating_sub(core::mem::take(&mut self.applying));
     }
 

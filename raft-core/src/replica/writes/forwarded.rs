@@ -19,7 +19,7 @@ use crate::types::message::ForwardResponse;
 
 /// The leader's queue of forwarded batches, and its position in the sequence of each origin.
 #[derive(Debug, Default)]
-pub(crate) struct ForwardedWrites {
+pub(super) struct ForwardedWrites {
     origins: BTreeMap<NodeId, OriginProgress>,
     /// The batches that wait for the disk, oldest first.
     queue: Vec<(BatchHeader, Bytes)>,
@@ -39,7 +39,7 @@ struct OriginProgress {
 impl ForwardedWrites {
     /// Queues a batch if it is the next of its origin, and the queue stays within `max_bytes`. A single larger batch is
     /// accepted. For a copy, returns the response, which may have been lost.
-    pub(crate) fn receive(&mut self, batch: BatchHeader, payload: Bytes, max_bytes: usize) -> Option<ForwardResponse> {
+    pub(super) fn receive(&mut self, batch: BatchHeader, payload: Bytes, max_bytes: usize) -> Option<ForwardResponse> {
         // An origin that has restarted, or has raised its `since` (the log index that orders its starts), begins a new
         // sequence.
         let appended = ForwardResponse { boot_id: batch.boot_id, since: batch.since, number: 0 };
@@ -62,7 +62,7 @@ impl ForwardedWrites {
     }
 
     /// The sizes of the queued payloads.
-    pub(crate) fn sizes(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn sizes(&self) -> impl Iterator<Item = usize> {
         self.queue.iter().map(|(_, payload)| payload.len())
     }
 

@@ -12,7 +12,7 @@ use core::time::Duration;
 
 /// Follows the growth of the next batch. All sizes are in bytes.
 #[derive(Debug, Default)]
-pub(crate) struct OpenBatch {
+pub(super) struct OpenBatch {
     /// Size of the batch in the previous iteration.
     size: usize,
     /// When the batch was first kept open. `None` if no batch is open.
@@ -24,7 +24,7 @@ pub(crate) struct OpenBatch {
 impl OpenBatch {
     /// Records the current size of the batch, and returns whether it stays open for another iteration. It does so while
     /// it grows, for at most `OPEN_MAX`.
-    pub(crate) fn stays_open(&mut self, size: usize, now: Duration) -> bool {
+    pub(super) fn stays_open(&mut self, size: usize, now: Duration) -> bool {
         let since = self.since.unwrap_or(now);
         let has_grown = size > self.size;
         let stays_open = has_grown && now.saturating_sub(since) < OPEN_MAX;
@@ -39,13 +39,13 @@ impl OpenBatch {
         stays_open
     }
 
-    pub(crate) const fn is_open(&self) -> bool {
+    pub(super) const fn is_open(&self) -> bool {
         self.since.is_some()
     }
 
     /// Whether the event loop should [`PAUSE`] before the next iteration. A single client's batches have similar sizes,
     /// so it causes none.
-    pub(crate) const fn needs_pause(&self) -> bool {
+    pub(super) const fn needs_pause(&self) -> bool {
         // The margin of an eighth keeps small variations in the size of the commands from causing a pause.
         self.is_open() && self.size < self.closed_size - self.closed_size / 8
     }

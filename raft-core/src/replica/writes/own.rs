@@ -35,7 +35,7 @@ use crate::types::{Entry, LogIndex, NodeId, Payload};
 
 /// The unapplied batches of this server, and the requests that wait for them.
 #[derive(Debug)]
-pub(crate) struct OwnWrites {
+pub(super) struct OwnWrites {
     id: NodeId,
     boot_id: u64,
     /// A committed index, which orders this start after the earlier ones: see [`BatchHeader::since`]. `None` until the
@@ -48,8 +48,8 @@ pub(crate) struct OwnWrites {
     /// The number of the oldest batch in `sent`, or of the next one if that is empty. No earlier batch is sent again.
     floor: u64,
     /// Whether an unsent batch must pass a *trial*, in which a member with an older release decodes it
-    /// (`upgrades/trials.rs`).
-    pub(crate) needs_trials: bool,
+    /// (`trials.rs`).
+    pub(super) needs_trials: bool,
     /// The number of batches at the front of `unsent` whose trial has begun. They accept no more commands.
     trials_begun: usize,
     /// The number of those whose trial has ended. At most `trials_begun`.
@@ -62,8 +62,8 @@ pub(crate) struct OwnWrites {
     committed_bytes: u64,
     /// The size of the newest batch. The next one reserves as much, because growing it step by step would copy it.
     last_batch_bytes: usize,
-    pub(crate) window: SendWindow,
-    pub(crate) pending_cost: PendingCost,
+    pub(super) window: SendWindow,
+    pub(super) pending_cost: PendingCost,
     pub(super) congestion: CongestionWindow,
 }
 
@@ -87,15 +87,15 @@ struct SentBatch {
 
 /// The estimated work and cost of a command or a batch.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Estimate {
+pub(super) struct Estimate {
     /// See [`CommandNeeds::work`].
-    pub(crate) work: usize,
+    pub(super) work: usize,
     /// See `cost.rs`.
-    pub(crate) cost: u64,
+    pub(super) cost: u64,
 }
 
 impl OwnWrites {
-    pub(crate) fn new(id: NodeId, boot_id: u64, limits: &Limits) -> Self {
+    pub(super) fn new(id: NodeId, boot_id: u64, limits: &Limits) -> Self {
         Self {
             id,
             boot_id,
@@ -117,20 +117,20 @@ impl OwnWrites {
     }
 
     /// The size of the commands in the unsent and the sent batches.
-    pub(crate) const fn bytes(&self) -> usize {
+    pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(crate) const fn counts(&self) -> WriteCounts {
+    pub(super) const fn counts(&self) -> WriteCounts {
         WriteCounts { accepted: self.accepted_bytes, pending: self.bytes, committed: self.committed_bytes }
     }
 
-    pub(crate) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
         self.unsent.iter().flat_map(|unsent| unsent.batch.commands())
     }
 
     /// Adds a command to the last unsent batch, or to a new one if it does not fit. A new batch accepts any command.
-    pub(crate) fn push(
+    pub(super) fn push(
         &mut self,
         request: RequestId,
         condition: Option<Condition>,
@@ -165,14 +165,14 @@ impl OwnWrites {
     }
 
     /// Closes the first batch that has not passed a trial, and returns its payload and its requests.
-    pub(crate) fn begin_trial(&mut self) -> Option<(Bytes, Requests)> {
+    pub(super) fn begin_trial(&mut self) -> Option<(Bytes, Requests)> {
         let UnsentBatch { batch, requests, .. } = self.unsent.get(self.trials_ended)?;
         self.trials_begun = self.trials_ended.saturating_add(1);
         Some((batch.clone().into_payload(), requests.clone()))
     }
 
     /// Allows the batch of the current trial to be sent.
-    pub(crate) const fn end_trial(&mut self) {
+    pub(super) const fn end_trial(&mut self) {
         self.trials_ended = self.trials_begun;
     }
 
@@ -182,7 +182,7 @@ impl OwnWrites {
     }
 
     /// The sizes of the payloads that [`next_payload`](Self::next_payload) would return.
-    pub(crate) fn due_sizes(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn due_sizes(&self) -> impl Iterator<Item = usize> {
         // `None` while the window allows no batch at all.
         let position = self.window.next().map(|number| self.position(number));
         position.into_iter().flat_map(|position| {
@@ -194,7 +194,7 @@ impl OwnWrites {
 
     /// Whether a follower may forward the next batch now. `is_time` says that the previous one is old enough for a
     /// *partial* batch to follow: one that could still grow (`pipelining.rs`).
-    pub(crate) fn may_forward(&self, max_inflight_bytes: usize, is_time: bool) -> bool {
+    pub(super) fn may_forward(&self, max_inflight_bytes: usize, is_time: bool) -> bool {
         /// A partial batch needs no clock while fewer than this many are unapplied. A higher limit would produce more
         /// and smaller entries.
         const UNTIMED_BATCHES_MAX: usize = 2;
@@ -218,7 +218,7 @@ impl OwnWrites {
 
     /// Returns the next batch for the leader, and records it as sent: one that must be sent again, or else the oldest
     /// unsent one. Returns `None` if there is none, or if it must wait for a confirmation or a trial.
-    pub(crate) fn next_payload(&mut self, commit_index: LogIndex, stamp: &Stamp) -> Option<Bytes> {
+    pub(super) fn next_payload(&mut self, commit_index: LogIndex, stamp: &Stamp) -> Option<Bytes> {
         let number = self.window.next()?;
         let position = self.position(number);
         // The first batch of this start fixes `since`.
@@ -248,13 +248,13 @@ impl OwnWrites {
     }
 
     /// The size of the batches that are sent again after a timeout.
-    pub(crate) fn unconfirmed_bytes(&self) -> usize {
+    pub(super) fn unconfirmed_bytes(&self) -> usize {
         let first = self.position(self.window.first_unconfirmed());
         self.sent.iter().skip(first).map(|sent| sent.payload.len()).sum()
     }
 
     /// Records that the leader's log has the batches up to the one in `response`.
-    pub(crate) fn confirm(&mut self, response: &ForwardResponse) {
+    pub(super) fn confirm(&mut self, response: &ForwardResponse) {
         // A response to an earlier start is about other batches. One with an earlier `since` is about copies that will
         // be skipped.
         if (response.boot_id, Some(response.since)) == (self.boot_id, self.since) {
@@ -263,13 +263,13 @@ impl OwnWrites {
     }
 
     /// Forgets all confirmations, for example because a new leader may lack the entries.
-    pub(crate) fn send_all_again(&mut self) {
+    pub(super) fn send_all_again(&mut self) {
         self.window = SendWindow::starting_at(self.floor);
     }
 
     /// Follows a committed entry, after which the table of the origins is `origins`. Returns the requests that wait for its
     /// commands, if it's a batch of this server that `applies`.
-    pub(crate) fn claim(
+    pub(super) fn claim(
         &mut self,
         entry: &Entry,
         applies: bool,
@@ -321,7 +321,7 @@ impl OwnWrites {
 
     /// Replies to the sent batches that a received snapshot may cover. This server will never apply their entries, so
     /// their requests would wait forever (fault S7). `origins` is from that snapshot.
-    pub(crate) fn restored(&mut self, origins: &Origins, replies: &mut VecDeque<Reply>) {
+    pub(super) fn restored(&mut self, origins: &Origins, replies: &mut VecDeque<Reply>) {
         if self.supersede_other_start(origins) {
             // If two processes run with this id, the state of the origin no longer shows which of these batches have
             // applied.
@@ -352,7 +352,7 @@ impl OwnWrites {
     }
 
     /// Replies to the cancelled requests. Abandons the oldest sent batches if no request waits for them.
-    pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool, replies: &mut VecDeque<Reply>) {
+    pub(super) fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool, replies: &mut VecDeque<Reply>) {
         // A sent command cannot be taken back, so it may still apply.
         for slot in self.sent.iter_mut().flat_map(|sent| &mut sent.requests) {
             if let Some(request) = slot.take_if(|request| is_cancelled(*request)) {
@@ -377,7 +377,7 @@ impl OwnWrites {
 
     /// Takes back the unsent commands of the requests for which `is_refused` returns `true`, and replies with
     /// `refusal`.
-    pub(crate) fn refuse_unsent(
+    pub(super) fn refuse_unsent(
         &mut self,
         is_refused: impl Fn(RequestId) -> bool,
         refusal: Refusal,
@@ -416,7 +416,7 @@ impl OwnWrites {
 
     /// Replies to all requests, because this server has halted. Sent commands have an unknown outcome: the other
     /// servers may still commit them.
-    pub(crate) fn halt(&mut self, replies: &mut VecDeque<Reply>) {
+    pub(super) fn halt(&mut self, replies: &mut VecDeque<Reply>) {
         self.end_sent(u64::MAX, &Outcome::Unknown, replies);
         self.refuse_unsent(|_| true, Refusal::Halted, replies);
     }
@@ -457,7 +457,7 @@ impl OwnWrites {
 }
 
 /// The refusal for the clients of a server that was removed.
-pub(crate) const REMOVED: Refusal = Refusal::Unavailable(Readiness::NoMember);
+pub(super) const REMOVED: Refusal = Refusal::Unavailable(Readiness::NoMember);
 
 /// The most work in one batch: about 20 ms. The state machine applies an entry without a pause, so this bounds how long
 /// reads wait for it (fault P6).

@@ -6,7 +6,7 @@
 
 /// The numbers of the batches in flight, and their timeout. Invariant: `confirmed <= sent`.
 #[derive(Debug, Default)]
-pub(crate) struct SendWindow {
+pub(super) struct SendWindow {
     /// The batches up to this number are in the leader's log, applied or abandoned.
     confirmed: u64,
     /// The batches after this number must be sent, for the first time or again.
@@ -21,24 +21,24 @@ pub(crate) struct SendWindow {
 
 impl SendWindow {
     /// A window in which all batches from `floor` on must be sent.
-    pub(crate) fn starting_at(floor: u64) -> Self {
+    pub(super) fn starting_at(floor: u64) -> Self {
         let before = floor.saturating_sub(1);
         Self { confirmed: before, sent: before, ..Self::default() }
     }
 
     /// The number of the next batch to send. `None` while a probe is unconfirmed.
-    pub(crate) fn next(&self) -> Option<u64> {
+    pub(super) fn next(&self) -> Option<u64> {
         let awaits_probe = self.is_probing && self.sent != self.confirmed;
         if awaits_probe { None } else { Some(self.sent.saturating_add(1)) }
     }
 
     /// Records that the batch of [`next`](Self::next) was sent.
-    pub(crate) const fn advance(&mut self) {
+    pub(super) const fn advance(&mut self) {
         self.sent = self.sent.saturating_add(1);
     }
 
     /// Records that the batches up to `number` need not be sent again. `last` is the highest number that exists.
-    pub(crate) fn confirm(&mut self, number: u64, last: u64) {
+    pub(super) fn confirm(&mut self, number: u64, last: u64) {
         // A late copy of a response, or one for a batch that does not exist, is no progress.
         if !(self.first_unconfirmed()..=last).contains(&number) {
             return;
@@ -56,23 +56,23 @@ impl SendWindow {
     }
 
     /// Records that the batches which were sent so far need not be sent again. Later ones may still be due.
-    pub(crate) fn confirm_sent(&mut self) {
+    pub(super) fn confirm_sent(&mut self) {
         self.confirm(self.sent, self.sent);
     }
 
     /// Restarts the timeout, because a part of a batch has reached the leader. On a slow link, a large batch may take
     /// longer than any timeout, and a copy would only delay it (fault N12).
-    pub(crate) const fn data_arrives(&mut self) {
+    pub(super) const fn data_arrives(&mut self) {
         self.elapsed = 0;
     }
 
     /// The number of the first batch without a confirmation.
-    pub(crate) const fn first_unconfirmed(&self) -> u64 {
+    pub(super) const fn first_unconfirmed(&self) -> u64 {
         self.confirmed.saturating_add(1)
     }
 
     /// Ends the current timeout at the next tick, because the transport has reported a loss.
-    pub(crate) const fn messages_lost(&mut self) {
+    pub(super) const fn messages_lost(&mut self) {
         if self.sent > self.confirmed {
             self.elapsed = u32::MAX;
         }
@@ -81,7 +81,7 @@ impl SendWindow {
     /// Advances the timeout. When it expires, the window goes back to the first unconfirmed batch, as a probe.
     ///
     /// `shortest` is the first timeout in ticks. It doubles up to [`DOUBLINGS_MAX`] times.
-    pub(crate) fn tick(&mut self, shortest: u32) {
+    pub(super) fn tick(&mut self, shortest: u32) {
         if self.sent == self.confirmed {
             return;
         }

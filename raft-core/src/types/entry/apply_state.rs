@@ -166,6 +166,11 @@ impl ApplyState {
         Duration::from_nanos(self.now)
     }
 
+    /// The active version. It is at least 1, also before the first batch has set one.
+    pub(crate) fn active_version(&self) -> u32 {
+        self.version().max(1)
+    }
+
     /// Returns the log time at which `term` begins, in nanoseconds. A new term continues from the last stamp.
     const fn start_of(&self, term: Term) -> u64 {
         if term.0 == self.term.0 { self.term_start } else { self.now }
