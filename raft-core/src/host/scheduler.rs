@@ -73,7 +73,7 @@ impl Scheduler {
         let snapshot = replica.snapshot_progress();
         self.snapshots.poll(group, replica.snapshot_permit_mut(), snapshot, stall_ticks);
         let transfer = if replica.is_seeking_leadership() { Some(()) } else { None };
-        self.transfers.poll(group, &mut replica.shares.transfer_permit, transfer, stall_ticks);
+        self.transfers.poll(group, replica.transfer_permit_mut(), transfer, stall_ticks);
     }
 
     /// Lets an idle replica *rest*: returns the tick of the host until which it needs no ticks, or `None`

@@ -166,7 +166,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let over: Vec<RequestId> = over.collect();
         if !over.is_empty() {
             let is_selected = |slot: RequestId| over.binary_search(&slot).is_ok();
-            self.cancel_cluster_requests(is_selected);
+            self.members.cancel(is_selected, &self.migration(), &mut self.effects);
             self.end_dry_runs(is_selected);
             self.writes.cancel(is_selected, &mut self.effects);
         }

@@ -2,10 +2,10 @@
 
 use core::time::Duration;
 
+use super::ClusterRequest;
 use super::request::{Deadline, Operation, RequestId};
 use super::request::{Outcome, Reply};
 use super::stop::StopKind;
-use super::writes::decode_task::bytes_to_decode;
 use super::{Replica, Task};
 use crate::traits::state_machine::CommandNeeds;
 use crate::traits::state_machine::StateMachine;
@@ -102,7 +102,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::Applying if self.machine.has_task_seen_tick() => self.record_progress(),
             Input::Applying => {}
             Input::Clients(clients) => self.set_clients(clients),
-            Input::Prefer(after_ticks) => self.prefer_as_leader(after_ticks),
+            // A server that stops must not ask for the leadership.
+            Input::Prefer(_) if self.stop.step.is_some() => {}
+            Input::Prefer(after_ticks) => self.members.prefer_as_leader(after_ticks),
             Input::Campaign => self.handle(Event::Campaign),
             Input::Stop(kind) => self.begin_stop(kind),
         }
@@ -141,6 +143,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.settle();
     }
 
+    pub(super) fn request(&mut self, request: RequestId, change: ClusterRequest) {
+        self.members.request(&self.node, request, change, &self.migration(), &mut self.effects);
+    }
+
+    pub(super) fn check_stoppable(&mut self, request: RequestId, server: NodeId) {
+        self.members.check_stoppable(&self.node, request, server, &mut self.effects);
+    }
+
     /// Queues a command. `needs` is the result of [`check_command`](StateMachine::check_command).
     pub(super) fn submit(
         &mut self,
@@ -150,8 +160,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         term: Option<Term>,
     ) {
         let state = self.target_state();
-        let queued =
-            self.writes.check(&self.node, command.len(), needs, term, state, self.has_left()).and_then(|needs| {
+        let queued = self
+            .writes
+            .check(&self.node, command.len(), needs, term, state, self.members.has_left(&self.node))
+            .and_then(|needs| {
                 // The quota does not apply to other commands, so that clients can still delete data from a full state.
                 if needs.may_grow {
                     let usage = &self.machine.facts().usage;
@@ -167,15 +179,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             });
         if let Err(refusal) = queued {
             self.effects.reply(request, Outcome::Refused(refusal));
-        }
-    }
-
-    /// Handles a message, or queues a task if it has commands to decode.
-    fn receive(&mut self, message: Message) {
-        self.activity.receive(&message);
-        match bytes_to_decode(&message) {
-            Some(bytes) => self.writes.queue_decoding(message, bytes),
-            None => self.handle_message(message),
         }
     }
 

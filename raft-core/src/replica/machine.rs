@@ -366,11 +366,7 @@ impl<M: StateMachine> Machine<M> {
     }
 
     /// Checks on the leader that it may append this decision about a panic.
-    pub(super) fn check_decision(
-        &self,
-        node: &Node<impl Storage>,
-        decision: SkipDecision,
-    ) -> Result<SkipDecision, Refusal> {
+    pub(super) fn check_decision(&self, node: &Node<impl Storage>, decision: SkipDecision) -> Result<(), Refusal> {
         self.panics.check_decision(node, decision, &self.apply_state.skipped)
     }
 

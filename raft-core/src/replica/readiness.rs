@@ -96,7 +96,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             (failure @ (Readiness::Halted | Readiness::StatesDiffer), _) => failure,
             // A disk that hangs also makes its server fall behind, or step down. Report the cause.
             (_, Some(stall)) => stall,
-            (Readiness::Ready | Readiness::CatchingUp, None) if self.awaits_former_vote() => Readiness::Rejoining,
+            (Readiness::Ready | Readiness::CatchingUp, None) if self.members.awaits_former_vote(&self.node) => {
+                Readiness::Rejoining
+            }
             (readiness, None) => readiness,
         }
     }
@@ -114,6 +116,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else {
             self.node.unmeasured_readiness()
         }
+    }
+
+    pub(super) const fn has_write_stall(&self) -> bool {
+        self.write_monitor.stall.is_some()
     }
 
     /// Decides whether this server has a write stall, and reports each change.

@@ -5,7 +5,6 @@
 //! current step are performed.
 
 use super::Replica;
-use super::effects::Outgoing;
 use super::request::RequestId;
 use super::stepper::StepObserver;
 use super::writes::CATCH_UP_READ;
@@ -17,7 +16,6 @@ use crate::types::action::Action;
 use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::notice::Notice;
-use bytes::Bytes;
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Calls `before` with the event of each step of the node, and `after` with its actions, before they are performed.
@@ -52,12 +50,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.effects.messages.is_empty() {
             return;
         }
-        for Outgoing { to, address_of, content } in core::mem::take(&mut self.effects.messages) {
-            if to == self.node.id() {
-                self.dispatch(to, self.node.incarnation(), self.machine.facts().versions, &content);
+        let versions = self.machine.facts().versions;
+        for message in core::mem::take(&mut self.effects.messages) {
+            if message.to == self.node.id() {
+                self.dispatch(message.to, self.node.incarnation(), versions, &message.content);
                 self.settle();
             } else {
-                self.send_cluster_message(to, address_of.and_then(|id| self.contact(id)), content);
+                self.members.send_cluster_message(&self.node, message, versions, &mut self.transport);
             }
         }
     }
@@ -95,7 +94,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Performs one action of the node. Work of the state machine is only queued, for a later task.
     fn perform(&mut self, action: Action) {
         match action {
-            Action::Send(message) => self.send(message),
+            Action::Send(message) => self.members.send(&self.node, message, &mut self.transport),
             Action::Persist(write) => {
                 self.machine.record_write(&write.op);
                 self.clocks.record_write(&write.op);
@@ -141,7 +140,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn follow_node(&mut self, change: &Notice) {
         match change {
             Notice::RoleChanged { .. } => self.after_leader_change(),
-            Notice::MembershipChanged(members) => self.on_membership_changed(members),
+            Notice::MembershipChanged(members) => {
+                self.members.on_membership_changed(&self.node, members);
+                self.clocks.on_membership_changed();
+            }
             Notice::ClusterFounded => self.on_founded(),
             Notice::SnapshotInstalled { .. } => self.snapshots.end(&self.node, false),
             Notice::SnapshotRefused(refusal) => {
@@ -175,12 +177,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.snapshots.on_leader_changed();
     }
 
-    /// Appends a batch without commands that has this leader's stamp.
-    pub(super) fn append(&mut self, payload: Bytes) {
-        self.handle(Event::Propose([payload].into()));
-        self.clocks.record_entry(&self.node);
-    }
-
     /// Gives each waiting request its reply, and ends all work.
     fn after_halt(&mut self) {
         self.snapshots.end(&self.node, true);
@@ -189,7 +185,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.release_held_reads();
         // This also covers the reads that were just released: the state of a halted server may be wrong.
         self.revoke_reads(Refusal::Halted);
-        self.abort_cluster_requests();
+        self.members.on_halted(&self.migration(), &mut self.effects);
         self.end_dry_runs(|_| true);
         self.machine.cancel_backups();
         self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));

@@ -9,7 +9,6 @@
 //!   requests it, and the scheduler grants it later.
 
 use super::Replica;
-use super::permit::Permit;
 use crate::replica::request::Limits;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -20,8 +19,6 @@ use crate::types::event::Event;
 /// The permits and the shares that one replica currently has.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    /// For asking for the leadership, as the preferred leader.
-    pub(crate) transfer_permit: Permit,
     /// Whether several groups were writing at the previous tick.
     pub(crate) is_disk_busy: bool,
     /// Whether the group was counted as heavy at its last poll.
@@ -46,7 +43,6 @@ impl Shares {
         let Config { max_uncommitted_bytes, cache_bytes, tail_bytes, .. } = *config;
         let Limits { snapshot_every_bytes, .. } = *limits;
         Self {
-            transfer_permit: Permit::Unlimited,
             is_disk_busy: false,
             was_heavy: false,
             divisors: (1, 1),
@@ -59,7 +55,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether the host must deliver each tick on time, even if the group is idle. That is so while a timer is pending,
     /// leader leases are on, or the group waits for the leadership or has a use for a permit.
     pub(crate) fn needs_each_tick(&self) -> bool {
-        let permits = [self.snapshots.permit(), self.shares.transfer_permit];
+        let permits = [self.snapshots.permit(), self.members.transfer_permit()];
         self.machine.facts().next_deadline.is_some()
             || self.node.config().lease.is_some()
             || self.is_seeking_leadership()

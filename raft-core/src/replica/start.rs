@@ -91,7 +91,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             write_monitor: WriteMonitor::default(),
             reads: Reads::default(),
         };
-        replica.set_initial_peers();
+        replica.members.set_initial_peers(&replica.node, &mut replica.transport);
         Ok(replica)
     }
 }

@@ -58,7 +58,7 @@ pub(super) struct Stop {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn begin_stop(&mut self, kind: StopKind) {
         if self.stop.step.is_none() {
-            self.prefer_as_leader(None);
+            self.members.prefer_as_leader(None);
             self.stop.skips_digest = kind == StopKind::WithoutDigest;
             self.begin_step(if kind == StopKind::Abort { StopStep::Transfer } else { StopStep::Connections });
         }

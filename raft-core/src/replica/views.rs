@@ -6,9 +6,10 @@ use super::Replica;
 use super::clocks::Timers;
 use super::machine::Machine;
 use super::machine::backup::BackupReceiver;
+use super::members::Fitness;
+use super::members::origin::Migration;
 use super::permit::Permit;
 use super::reads::Freshness;
-use super::request::Outcome;
 use super::snapshots::MachineState;
 use super::writes::{FollowerState, LeaderState, TargetState};
 use crate::node::Node;
@@ -17,9 +18,12 @@ use crate::traits::state_machine::CommandNeeds;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
+use crate::types::NodeId;
+use crate::types::address_book::PeerAddress;
+use crate::types::config::FormerMembership;
 use crate::types::entry::batch::Stamp;
-use crate::types::error::Obstacle;
-use alloc::boxed::Box;
+use crate::types::readiness::Readiness;
+use alloc::collections::BTreeMap;
 
 // The views for callers.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -28,6 +32,49 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn timer_lag(&self) -> Option<Duration> {
         self.clocks.timer_lag(&self.node, timers(&self.machine, &self.node))
+    }
+
+    /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers
+    /// that have recently contacted it or were removed. The replica passes them to [`Transport::set_peers`].
+    #[must_use]
+    pub fn peers(&self) -> BTreeMap<NodeId, PeerAddress> {
+        self.members.peers(&self.node)
+    }
+
+    /// Whether this server was removed from the cluster or [replaced](Self::is_replaced), and leaders have confirmed
+    /// that for 33 election timeouts. Stop it then. A server with an empty log waits to be added instead.
+    #[must_use]
+    pub const fn is_removed(&self) -> bool {
+        self.members.is_removed()
+    }
+
+    /// Whether another disk responds as the member with this server's id, by the last response of a leader of its
+    /// lineage.
+    #[must_use]
+    pub const fn is_replaced(&self) -> bool {
+        self.members.is_replaced()
+    }
+
+    /// Whether a leader has confirmed that this server is no longer a member. Unlike [`is_removed`](Self::is_removed),
+    /// this leaves an operator no time to add it again.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn may_be_deleted(&self) -> bool {
+        self.members.may_be_deleted()
+    }
+
+    /// Returns the membership to which this server is returning with a new disk, or the one that has halted it with
+    /// [`Fault::OtherCluster`](crate::error::Fault::OtherCluster). Store it when it changes, and pass it to the next start
+    /// as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart delays the rejoin, or undoes the halt.
+    #[must_use]
+    pub const fn former_membership(&self) -> Option<FormerMembership> {
+        self.members.former_membership(&self.node)
+    }
+
+    /// Whether this server has a new disk, and does not have its role again yet.
+    #[must_use]
+    pub const fn is_rejoining(&self) -> bool {
+        self.members.is_rejoining(&self.node)
     }
 
     /// Whether to pass a write of this size to the replica now. Otherwise keep it until earlier ones are applied: it
@@ -100,28 +147,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Returns the outcome of an activation that ends now, if this server has the entry that activates `version`, or a
-    /// leader has confirmed it. It must not suggest that nothing was done.
-    pub(super) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
-        if version <= self.machine.migrated_version() {
-            return Some(Outcome::Done);
-        }
-        let version = if is_confirmed || version <= self.machine.active_version() {
-            version
-        } else if self.machine.has_failed_to_migrate(&self.node) && self.machine.facts().versions.contains(version) {
-            // An activation is committed, but perhaps of a lower version than the requested one.
-            self.machine.migrated_version() + 1
-        } else {
-            return None;
-        };
-        let id = self.node.id();
-        let obstacle = match self.machine.fault(&self.node) {
-            Some(fault) => Obstacle::Halted { id, version, fault: Box::new(fault) },
-            None => Obstacle::Migrating { id, version },
-        };
-        Some(Outcome::Blocked(Box::new(obstacle)))
-    }
-
     pub(super) fn target_state(&self) -> TargetState {
         TargetState {
             refusal: self.machine.refusal(&self.node),
@@ -142,7 +167,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn follower_state(&self) -> FollowerState {
-        FollowerState { time: self.clocks.monotonic(), is_leaving: self.is_leaving() }
+        FollowerState { time: self.clocks.monotonic(), is_leaving: self.members.is_leaving(&self.node) }
     }
 
     /// Returns the size of the batches that may be proposed or forwarded now.
@@ -178,6 +203,36 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             is_dry_run_ready: machine.is_dry_run_ready(),
             is_unverified: machine.dispute().is_some() || machine.awaits_digest_entry(node),
         }
+    }
+
+    pub(super) fn fitness(&self) -> Fitness {
+        let Self { node, snapshots, .. } = self;
+        let is_ready = self.read_readiness() == Readiness::Ready && !self.has_write_stall();
+        Fitness {
+            is_working: is_ready && !self.machine.is_stalled(node) && node.has_free_space(),
+            is_low: snapshots.is_low(),
+            is_low_alone: snapshots.is_low_alone(node),
+        }
+    }
+
+    pub(super) fn migration(&self) -> Migration {
+        let Self { node, machine, .. } = self;
+        Migration {
+            id: node.id(),
+            supported: machine.facts().versions,
+            active: machine.active_version(),
+            migrated: machine.migrated_version(),
+            has_failed: machine.has_failed_to_migrate(node),
+            fault: machine.fault(node),
+        }
+    }
+
+    pub(crate) fn is_seeking_leadership(&self) -> bool {
+        self.members.is_seeking_leadership()
+    }
+
+    pub(crate) const fn transfer_permit_mut(&mut self) -> &mut Permit {
+        self.members.transfer_permit_mut()
     }
 
     pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {

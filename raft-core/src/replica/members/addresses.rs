@@ -16,8 +16,7 @@ use bytes::Bytes;
 
 use crate::node::Node;
 use crate::node::paper::membership::MAX_ADDRESS_LEN;
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::RoleName;
@@ -25,7 +24,6 @@ use crate::types::address_book::{AddressBook, AddressSource, PeerAddress};
 use crate::types::message::Message;
 use crate::types::message::cluster_request::{Contact, Content};
 use crate::types::notice::Notice;
-use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId};
 
 /// The address book and the contacts of this server.
@@ -86,97 +84,104 @@ impl Addresses {
     pub(super) const fn invalidate_peers(&mut self) {
         self.computed_from = None;
     }
-}
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Makes a server reachable that a request is about to add.
-    pub(in crate::replica) fn record_new_server(&mut self, id: NodeId, address: String) {
+    pub(super) fn record_new_server(&mut self, node: &Node<impl Storage>, id: NodeId, address: String) {
         let contact = Contact { id, address, added_at: LogIndex(0) };
-        self.members.addresses.contacts.insert(&contact, false, self.node.now());
+        self.contacts.insert(&contact, false, node.now());
     }
 
-    /// The addresses of all other servers to which this one may send: the members, the leader, and up to 16 servers
-    /// that have recently contacted it or were removed. The replica passes them to [`Transport::set_peers`].
-    #[must_use]
-    pub fn peers(&self) -> BTreeMap<NodeId, PeerAddress> {
-        self.peer_ids().into_iter().filter_map(|id| Some((id, self.address_of(id)?))).collect()
+    /// The addresses of all other servers to which this one may send.
+    pub(super) fn peers(&self, node: &Node<impl Storage>, is_rejoining: bool) -> BTreeMap<NodeId, PeerAddress> {
+        self.peer_ids(node, is_rejoining).into_iter().filter_map(|id| Some((id, self.address_of(node, id)?))).collect()
     }
 
     /// Passes a message to the transport, which first gets the addresses of new peers.
     #[inline]
-    pub(in crate::replica) fn send(&mut self, message: Message) {
-        if self.may_have_other_peers() {
+    pub(super) fn send(
+        &mut self,
+        node: &Node<impl Storage>,
+        message: Message,
+        is_rejoining: bool,
+        transport: &mut impl Transport,
+    ) {
+        if self.may_have_other_peers(node, is_rejoining) {
             // The former peers stay until the flush, because a removed member learns of that from its last message.
-            let mut peers = self.members.addresses.in_transport.clone();
-            peers.extend(self.peers());
-            self.set_peers(peers);
-            self.members.addresses.invalidate_peers();
+            let mut peers = self.in_transport.clone();
+            peers.extend(self.peers(node, is_rejoining));
+            self.set_peers(peers, transport);
+            self.invalidate_peers();
         }
-        self.transport.send(message);
+        transport.send(message);
     }
 
     /// Lets the transport send its messages, and then updates its peers.
-    pub(in crate::replica) fn flush_transport(&mut self) {
-        self.transport.flush();
-        if self.may_have_other_peers() {
-            self.set_peers(self.peers());
-            self.members.addresses.computed_from = (!self.node.may_greet_non_members()).then(|| self.peer_sources());
+    pub(super) fn flush(&mut self, node: &Node<impl Storage>, is_rejoining: bool, transport: &mut impl Transport) {
+        transport.flush();
+        if self.may_have_other_peers(node, is_rejoining) {
+            self.set_peers(self.peers(node, is_rejoining), transport);
+            self.computed_from = (!node.may_greet_non_members()).then(|| self.peer_sources(node, is_rejoining));
         }
     }
 
     /// Gives the transport its first peers, even if there are none: it may have those of an earlier replica.
-    pub(in crate::replica) fn set_initial_peers(&mut self) {
-        self.members.addresses.in_transport = self.peers();
-        self.transport.set_peers(&self.members.addresses.in_transport);
+    pub(super) fn set_initial_peers(
+        &mut self,
+        node: &Node<impl Storage>,
+        is_rejoining: bool,
+        transport: &mut impl Transport,
+    ) {
+        self.in_transport = self.peers(node, is_rejoining);
+        transport.set_peers(&self.in_transport);
     }
 
-    fn set_peers(&mut self, peers: BTreeMap<NodeId, PeerAddress>) {
-        if peers != self.members.addresses.in_transport {
-            self.transport.set_peers(&peers);
-            self.members.addresses.in_transport = peers;
+    fn set_peers(&mut self, peers: BTreeMap<NodeId, PeerAddress>, transport: &mut impl Transport) {
+        if peers != self.in_transport {
+            transport.set_peers(&peers);
+            self.in_transport = peers;
         }
     }
 
-    fn may_have_other_peers(&self) -> bool {
-        self.members.addresses.computed_from != Some(self.peer_sources()) || self.node.may_greet_non_members()
+    fn may_have_other_peers(&self, node: &Node<impl Storage>, is_rejoining: bool) -> bool {
+        self.computed_from != Some(self.peer_sources(node, is_rejoining)) || node.may_greet_non_members()
     }
 
-    fn peer_sources(&self) -> PeerSources {
+    fn peer_sources(&self, node: &Node<impl Storage>, is_rejoining: bool) -> PeerSources {
         PeerSources {
-            configuration_index: self.node.configuration_index(),
-            leader: self.node.leader(),
-            contact_changes: self.members.addresses.contacts.changes,
-            is_rejoining: self.is_rejoining(),
+            configuration_index: node.configuration_index(),
+            leader: node.leader(),
+            contact_changes: self.contacts.changes,
+            is_rejoining: is_rejoining,
         }
     }
 
     /// Returns the ids of all other servers to which this one may send, in ascending order.
-    pub(super) fn peer_ids(&self) -> Vec<NodeId> {
-        let mut ids = self.node.configuration().members();
-        ids.extend(self.node.leader());
-        ids.extend(self.node.other_founders());
-        ids.extend(self.node.ungreeted_in_list());
-        ids.extend(self.node.voters_awaited_by_copy());
-        ids.extend(self.members.addresses.contacts.known.keys());
-        if self.is_rejoining() {
+    pub(super) fn peer_ids(&self, node: &Node<impl Storage>, is_rejoining: bool) -> Vec<NodeId> {
+        let mut ids = node.configuration().members();
+        ids.extend(node.leader());
+        ids.extend(node.other_founders());
+        ids.extend(node.ungreeted_in_list());
+        ids.extend(node.voters_awaited_by_copy());
+        ids.extend(self.contacts.known.keys());
+        if is_rejoining {
             // An empty log names no members.
-            ids.extend(self.members.addresses.book.ids());
+            ids.extend(self.book.ids());
         }
-        ids.retain(|id| *id != self.node.id());
+        ids.retain(|id| *id != node.id());
         ids.sort_unstable();
         ids.dedup();
         ids
     }
 
     /// Returns the address to use for a server, and its source.
-    pub(super) fn address_of(&self, id: NodeId) -> Option<PeerAddress> {
-        let Addresses { book, contacts, .. } = &self.members.addresses;
+    pub(super) fn address_of(&self, node: &Node<impl Storage>, id: NodeId) -> Option<PeerAddress> {
+        let Self { book, contacts, .. } = self;
         let contact = contacts.known.get(&id).map(|(contact, _)| contact);
 
         // The newest `add` competes with the list. A contact may report one that this server's log does not have yet.
         let reported = contact.filter(|it| it.added_at > LogIndex(0)).map(|it| (it.address.as_str(), it.added_at));
-        let proposed = || Some((self.node.founder_address(id)?, LogIndex(0)));
-        let logged = self.node.configuration().added_address(id).or_else(proposed);
+        let proposed = || Some((node.founder_address(id)?, LogIndex(0)));
+        let logged = node.configuration().added_address(id).or_else(proposed);
         let newest_add = reported.into_iter().chain(logged).max_by_key(|(_, at)| *at);
 
         // Any other contact only counts if neither the list nor the log has an address.
@@ -186,14 +191,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the transport would use an address that the server may have sent itself. Reaching a process there doesn't
     /// prove that it's the member. Without any list, the transport is assumed to find its peers by itself.
-    pub(super) fn has_unverified_address(&self, id: NodeId) -> bool {
-        let has_list = !self.node.config().addresses.is_empty();
-        has_list && self.address_of(id).is_some_and(|peer| peer.source == AddressSource::Peer)
+    pub(super) fn has_unverified_address(&self, node: &Node<impl Storage>, id: NodeId) -> bool {
+        let has_list = !node.config().addresses.is_empty();
+        has_list && self.address_of(node, id).is_some_and(|peer| peer.source == AddressSource::Peer)
     }
 
     /// Returns the address of a server in the form in which a message carries it.
-    pub(in crate::replica) fn contact(&self, id: NodeId) -> Option<Contact> {
-        let PeerAddress { address, source } = self.address_of(id)?;
+    pub(super) fn contact(&self, node: &Node<impl Storage>, id: NodeId) -> Option<Contact> {
+        let PeerAddress { address, source } = self.address_of(node, id)?;
         // Index 0 stands for an address that is not from an `add` in the log.
         let added_at = if let AddressSource::Log(index) = source { index } else { LogIndex(0) };
         Some(Contact { id, address, added_at })
@@ -201,85 +206,84 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Keeps the addresses of the followers that this leader has removed. It still sends them the last entries, so the
     /// transport needs their addresses.
-    pub(super) fn keep_contacts_of_departing(&mut self) {
-        let departing = self.node.as_leader().into_iter().flat_map(|leader| &leader.departing);
-        let contacts: Vec<Contact> = departing.filter_map(|(id, _)| self.contact(*id)).collect();
+    pub(super) fn keep_contacts_of_departing(&mut self, node: &Node<impl Storage>) {
+        let departing = node.as_leader().into_iter().flat_map(|leader| &leader.departing);
+        let contacts: Vec<Contact> = departing.filter_map(|(id, _)| self.contact(node, *id)).collect();
         for contact in contacts {
-            self.members.addresses.contacts.insert(&contact, true, self.node.now());
+            self.contacts.insert(&contact, true, node.now());
         }
     }
 
-    /// Updates the book after a start and after each membership change, once this server has caught up, and stores it.
-    pub(in crate::replica) fn update_address_book(&mut self) {
-        let index = self.node.configuration_index();
-        let commit_index = self.node.commit_index();
-        let is_due = self.members.addresses.updated_with != Some(index) && index <= commit_index;
+    /// Updates the book after a start and after each membership change, once this server `is_ready`, and stores it.
+    pub(super) fn update_book(&mut self, node: &mut Node<impl Storage>, is_ready: bool) {
+        let index = node.configuration_index();
+        let commit_index = node.commit_index();
+        let is_due = self.updated_with != Some(index) && index <= commit_index;
         // The book dates the changes of the list with the commit index. With an outdated index, an older `add` would
         // count as newer than the list.
-        if is_due && (self.node.has_committed_in_term() || self.read_readiness() == Readiness::Ready) {
-            let own = &mut self.members.addresses;
-            own.book.update(self.node.configuration(), commit_index);
-            own.invalidate_peers();
-            own.updated_with = Some(index);
-            own.unstored = Some(own.book.to_bytes());
+        if is_due && (node.has_committed_in_term() || is_ready) {
+            self.book.update(node.configuration(), commit_index);
+            self.invalidate_peers();
+            self.updated_with = Some(index);
+            self.unstored = Some(self.book.to_bytes());
         }
 
         // The storage may skip this write, for example while its disk is full. So it is repeated until the storage
         // returns the same bytes.
-        if let Some(bytes) = self.members.addresses.unstored.take()
-            && self.node.storage().address_book() != bytes
+        if let Some(bytes) = self.unstored.take()
+            && node.storage().address_book() != bytes
         {
-            self.node.storage_mut().store_address_book(bytes.clone());
-            self.members.addresses.unstored = Some(bytes);
+            node.storage_mut().store_address_book(bytes.clone());
+            self.unstored = Some(bytes);
         }
     }
 
     /// Names the voters that this server cannot reach for lack of an address, if it finds no leader. Does so once per
     /// start.
-    fn report_missing_addresses(&mut self) {
+    fn report_missing_addresses(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
         // A short time without a leader is normal after a start, so the notice waits for a few elections.
-        let is_stuck = self.node.role() == RoleName::PreCandidate && self.node.now() > self.node.election_timeouts(4);
+        let is_stuck = node.role() == RoleName::PreCandidate && node.now() > node.election_timeouts(4);
         // Without any list, the transport may not need addresses.
-        let has_list = !self.node.config().addresses.is_empty();
-        if !is_stuck || !has_list || self.members.addresses.has_reported_missing {
+        let has_list = !node.config().addresses.is_empty();
+        if !is_stuck || !has_list || self.has_reported_missing {
             return;
         }
 
-        self.members.addresses.has_reported_missing = true;
-        for peer in self.node.configuration().voters().to_vec() {
-            if peer != self.node.id() && self.address_of(peer).is_none() {
-                self.effects.notice(Notice::AddressMissing { peer });
+        self.has_reported_missing = true;
+        for peer in node.configuration().voters().to_vec() {
+            if peer != node.id() && self.address_of(node, peer).is_none() {
+                effects.notice(Notice::AddressMissing { peer });
             }
         }
     }
 
     /// Drops expired contacts. Once per heartbeat interval, sends this server's address to the servers whose responses
     /// it lacks, because they may have no address to respond to.
-    pub(super) fn tick_addresses(&mut self) {
-        let id = self.node.id();
-        let now = self.node.now();
-        let timeout = self.node.config().election_timeout_ticks;
-        let lifetime = self.node.election_timeouts(CONTACT_TIMEOUTS);
-        self.members.addresses.contacts.tick(self.node.leader(), now, lifetime);
-        self.report_missing_addresses();
-        if !self.node.is_heartbeat_due() {
+    pub(super) fn tick(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        let id = node.id();
+        let now = node.now();
+        let timeout = node.config().election_timeout_ticks;
+        let lifetime = node.election_timeouts(CONTACT_TIMEOUTS);
+        self.contacts.tick(node.leader(), now, lifetime);
+        self.report_missing_addresses(node, effects);
+        if !node.is_heartbeat_due() {
             return;
         }
 
-        let awaited: Vec<NodeId> = match self.node.as_leader() {
+        let awaited: Vec<NodeId> = match node.as_leader() {
             Some(leader) => {
                 let silent = leader.followers().iter().filter(|(_, its)| !its.has_responded_within(timeout, now));
                 silent.map(|(follower, _)| *follower).collect()
             }
             // A candidate or pre-candidate awaits votes.
-            None if self.node.role() != RoleName::Follower => self.node.configuration().members(),
-            None => self.node.awaited_peers(),
+            None if node.role() != RoleName::Follower => node.configuration().members(),
+            None => node.awaited_peers(),
         };
         for to in awaited.into_iter().filter(|to| *to != id) {
-            if self.address_of(id).is_none() {
+            if self.address_of(node, id).is_none() {
                 return;
             }
-            self.effects.send_with_address(to, id, Content::Address);
+            effects.send_with_address(to, id, Content::Address);
         }
     }
 }
@@ -348,7 +352,7 @@ const CONTACT_TIMEOUTS: u64 = 16;
 mod tests {
     use super::*;
 
-    pub(in crate::replica) fn contact(id: u64, address: &str, added_at: u64) -> Contact {
+    fn contact(id: u64, address: &str, added_at: u64) -> Contact {
         Contact { id: NodeId(id), address: address.into(), added_at: LogIndex(added_at) }
     }
 

@@ -1,6 +1,6 @@
 //! The leader's side of a [`ClusterRequest`]: it checks each attempt, begins the change, and reports its progress.
 //!
-//! `members.rs` explains the protocol, and calls `respond` for each attempt. The leader does not remember requests. It
+//! `members.rs` explains the protocol, and the router brings each attempt here. The leader does not remember requests. It
 //! *plans* every attempt against its current configuration, and begins the plan only if the attempt names its
 //! current version. Once a change is complete, planning it again fails with `Unchanged` or `NoMember`. The origin of
 //! the request takes that refusal as the confirmation.
@@ -13,23 +13,40 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
+use super::addresses::Addresses;
+use crate::node::Node;
 use crate::node::state::progress::Progress;
-use crate::node::status::{MemberRole, MemberStatus};
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::node::status::MemberRole;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
-use crate::types::NodeId;
 use crate::types::action::RoleName;
-use crate::types::entry::batch::{Batch, Stamp};
 use crate::types::entry::skip::SkipDecision;
 use crate::types::error::{Obstacle, Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
 use crate::types::quorum::Configuration;
+use crate::types::{NodeId, Term};
+
+/// The changes that this server has begun as a leader.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// Their number. It is a part of the leader's version.
+    count: u64,
+    /// A change to repeat as soon as the current one is committed, and the term in which it was deferred.
+    deferred: Option<(Term, MembershipChange)>,
+}
+
+/// What a leader does with an attempt whose change is possible.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) enum Judgement {
+    /// It begins the change now.
+    Begin,
+    /// It only responds.
+    Report(Verdict),
+}
 
 /// The action that carries out a request.
-pub(super) enum Plan {
+pub(in crate::replica) enum Plan {
     /// Changes the members now, and makes the `deferred` change once that is committed.
     Change { change: MembershipChange, deferred: Option<MembershipChange> },
     /// Transfers the leadership to this voter.
@@ -40,34 +57,35 @@ pub(super) enum Plan {
     Decide(SkipDecision),
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Returns the response to an attempt, and begins its change if the attempt names the current version.
-    ///
-    /// `is_other_disk` is `true` if the sender has the id of a member, but not its disk.
-    pub(super) fn respond(&mut self, from: NodeId, is_other_disk: bool, attempt: &Attempt) -> Response {
-        // An address in this request must count as newer than this server's list of addresses, so that list is recorded
-        // first.
-        self.update_address_book();
-
-        let verdict = if is_other_disk { self.refuse_other_disk(from) } else { self.judge(from, attempt) };
+impl Changes {
+    /// Returns the response to an attempt, after the `verdict` has been carried out. `low_disks` are the followers that
+    /// lack disk space.
+    pub(super) fn response(
+        &self,
+        node: &Node<impl Storage>,
+        attempt: &Attempt,
+        verdict: Verdict,
+        is_member: bool,
+        book: &Addresses,
+        low_disks: &[NodeId],
+    ) -> Response {
         Response {
             token: attempt.token,
-            verdict: verdict.unwrap_or_else(Verdict::Refused),
-            version: self.version(),
-            commit_index: self.node.commit_index(),
-            is_member: self.node.configuration().is_member(from) && !is_other_disk,
-            obstacle: self.obstacle(&attempt.change),
+            verdict,
+            version: self.version(node),
+            commit_index: node.commit_index(),
+            is_member,
+            obstacle: self.obstacle(node, &attempt.change, book, low_disks),
         }
     }
 
-    /// Refuses the request of a process that has the id of a member, but another disk.
-    fn refuse_other_disk(&mut self, id: NodeId) -> Result<Verdict, Refusal> {
-        // The challenge tells a running disk from the late responses of a lost one.
-        self.node.challenge_follower(id);
+    /// Refuses the request of a process that has the id of a member, but another disk. The node must have
+    /// challenged the member.
+    pub(super) fn refuse_other_disk(&self, node: &Node<impl Storage>, id: NodeId) -> Result<Verdict, Refusal> {
         // `Replaced` stops the sender, so it must describe the final, committed configuration.
-        self.check_settled()?;
+        self.check_settled(node)?;
         // The recorded disk seems to be running, so the sender is probably a second process with its id.
-        if self.has_responded(id) && !self.has_failed_challenge(id) {
+        if self.has_responded(node, id) && !self.has_failed_challenge(node, id) {
             return Err(Refusal::Replaced { id });
         }
         // The sender may be all that is left of this member, so it must not stop.
@@ -75,226 +93,239 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Checks that this leader's configuration is final and committed.
-    pub(super) fn check_settled(&self) -> Result<(), Refusal> {
-        if !self.node.has_committed_in_term() {
+    pub(super) fn check_settled(&self, node: &Node<impl Storage>) -> Result<(), Refusal> {
+        if !node.has_committed_in_term() {
             return Err(Refusal::NoCommitInTerm);
         }
-        if self.node.is_settled() { Ok(()) } else { Err(Refusal::ChangeInProgress) }
+        if node.is_settled() { Ok(()) } else { Err(Refusal::ChangeInProgress) }
     }
 
     /// Whether this member is the leader itself, or has responded to it within an election timeout.
-    fn has_responded(&self, id: NodeId) -> bool {
-        let timeout = self.node.config().election_timeout_ticks;
-        let progress = self.node.as_leader().and_then(|leader| leader.follower(id));
-        id == self.node.id() || progress.is_some_and(|progress| progress.has_responded_within(timeout, self.node.now()))
+    fn has_responded(&self, node: &Node<impl Storage>, id: NodeId) -> bool {
+        let timeout = node.config().election_timeout_ticks;
+        let progress = node.as_leader().and_then(|leader| leader.follower(id));
+        id == node.id() || progress.is_some_and(|progress| progress.has_responded_within(timeout, node.now()))
     }
 
     /// Whether this follower has not confirmed its challenge in time. Its responses may then come from a lost disk.
-    fn has_failed_challenge(&self, id: NodeId) -> bool {
-        let challenge = self.node.as_leader().and_then(|leader| leader.follower(id)?.unconfirmed_challenge());
-        challenge.is_some_and(|challenge| self.node.is_older(challenge.since, CHALLENGE_TIMEOUTS))
+    fn has_failed_challenge(&self, node: &Node<impl Storage>, id: NodeId) -> bool {
+        let challenge = node.as_leader().and_then(|leader| leader.follower(id)?.unconfirmed_challenge());
+        challenge.is_some_and(|challenge| node.is_older(challenge.since, CHALLENGE_TIMEOUTS))
     }
 
     /// Returns the first reason for which a new voter of this change does not catch up.
-    fn obstacle(&self, change: &ClusterRequest) -> Option<Obstacle> {
-        let is_new = |id: NodeId| !self.node.configuration().is_voter(id);
+    fn obstacle(
+        &self,
+        node: &Node<impl Storage>,
+        change: &ClusterRequest,
+        book: &Addresses,
+        low_disks: &[NodeId],
+    ) -> Option<Obstacle> {
+        let is_new = |id: NodeId| !node.configuration().is_voter(id);
         // Several requests may share the pending change. One that names a server only gets the obstacle of that server.
         let is_requested = |id: NodeId| change.member().is_none_or(|member| member == id);
-        let future_voters = self.pending_change()?.voters.iter().copied();
-        future_voters.filter(|id| is_new(*id) && is_requested(*id)).find_map(|id| self.obstacle_of(id))
+        let future_voters = self.pending_change(node)?.voters.iter().copied();
+        future_voters
+            .filter(|id| is_new(*id) && is_requested(*id))
+            .find_map(|id| self.obstacle_of(node, id, book, low_disks))
     }
 
     /// Returns why this follower does not catch up, if the leader can tell.
-    fn obstacle_of(&self, id: NodeId) -> Option<Obstacle> {
-        let progress = self.node.as_leader()?.follower(id)?;
+    fn obstacle_of(
+        &self,
+        node: &Node<impl Storage>,
+        id: NodeId,
+        book: &Addresses,
+        low_disks: &[NodeId],
+    ) -> Option<Obstacle> {
+        let progress = node.as_leader()?.follower(id)?;
 
         // The leader has recently dropped a message of this server, for example because of other settings.
-        if let Some(refused) = self.node.refusal_of(id).filter(|refused| !self.node.is_older(refused.seen_at, 1)) {
+        if let Some(refused) = node.refusal_of(id).filter(|refused| !node.is_older(refused.seen_at, 1)) {
             // This obstacle ends the request, so it must be certain. The refused process may be the old machine, while
             // the connection to the new one is still being made.
-            if !self.node.is_older(progress.last_active, REFUSED_TIMEOUTS) {
+            if !node.is_older(progress.last_active, REFUSED_TIMEOUTS) {
                 return None;
             }
             return Some(Obstacle::Refused { id, mismatch: refused.mismatch.clone() });
         }
 
-        if !self.has_responded(id) {
-            let address = self.address_of(id).map_or_else(|| "no address".into(), |found| found.address);
+        if !self.has_responded(node, id) {
+            let address = book.address_of(node, id).map_or_else(|| "no address".into(), |found| found.address);
             Some(Obstacle::Silent { id, address })
         } else if progress.diverged {
             Some(Obstacle::Diverged { id })
         } else if progress.rejects_snapshots() {
             Some(Obstacle::SnapshotRejected { id })
-        } else if self.snapshots.low_peers().contains(&id) {
+        } else if low_disks.contains(&id) {
             Some(Obstacle::DiskFull { id })
         } else {
             None
         }
     }
 
-    /// Plans the change of an attempt, and decides by the attempt's version whether to begin it.
-    fn judge(&mut self, from: NodeId, Attempt { change, version, .. }: &Attempt) -> Result<Verdict, Refusal> {
-        let plan = self.plan(change).inspect_err(|refusal| {
-            for (id, address) in self.upgrades.ask_again(&self.node, change, *refusal, &mut self.effects) {
-                self.record_new_server(id, address);
-            }
-        })?;
+    /// Decides by the version in an attempt whether its change begins. The change must have a plan.
+    pub(super) fn judge(
+        &self,
+        node: &Node<impl Storage>,
+        from: NodeId,
+        Attempt { change, version, .. }: &Attempt,
+    ) -> Result<Judgement, Refusal> {
         // A non-member may only ask to be added itself. It must not change the other members (fault N6).
-        if !self.node.configuration().is_member(from) && change.member() != Some(from) {
+        if !node.configuration().is_member(from) && change.member() != Some(from) {
             return Err(Refusal::NoMember { id: from });
         }
 
         Ok(match *version {
             // Nothing has changed since the leader responded with `Ready`.
-            Some(version) if version == self.version() => {
-                self.begin(plan);
-                Verdict::Begun
-            }
+            Some(version) if version == self.version(node) => Judgement::Begin,
             // The version has ended, but the change is running. Usually an earlier copy of this attempt has begun it.
-            Some(_) if self.is_in_progress(change) => Verdict::Begun,
+            Some(_) if self.is_in_progress(node, change) => Judgement::Report(Verdict::Begun),
             // To begin the change again could undo a later one. If the log cannot be read, that cannot be ruled out.
-            Some(version) if self.may_be_overtaken(change, version).unwrap_or(true) => Verdict::Overtaken,
+            Some(version) if self.may_be_overtaken(node, change, version).unwrap_or(true) => {
+                Judgement::Report(Verdict::Overtaken)
+            }
             // This is the first attempt, or it is safe to continue with the current version.
-            _ => Verdict::Ready,
+            _ => Judgement::Report(Verdict::Ready),
         })
     }
 
     /// Returns the version that an attempt must name to begin its change.
-    fn version(&self) -> Version {
-        let term = self.node.current_term();
-        let configuration_index = self.node.configuration_index();
-        Version { term, configuration_index, changes: self.members.changes }
+    fn version(&self, node: &Node<impl Storage>) -> Version {
+        let term = node.current_term();
+        let configuration_index = node.configuration_index();
+        Version { term, configuration_index, changes: self.count }
     }
 
-    /// Carries out a plan. This ends the current version, so that no copy of the attempt can begin it again.
-    pub(super) fn begin(&mut self, plan: Plan) {
-        self.members.changes = self.members.changes.saturating_add(1);
+    /// Carries out a plan, unless it [has an entry](Plan::Activate) that the caller appends. This ends the current version,
+    /// so that no copy of the attempt can begin it again.
+    pub(super) fn begin(&mut self, node: &Node<impl Storage>, plan: &Plan, effects: &mut Effects) {
+        self.count = self.count.saturating_add(1);
         match plan {
             Plan::Change { change, deferred } => {
-                self.members.deferred = deferred.map(|deferred| (self.node.current_term(), deferred));
-                self.handle(Event::ChangeMembership(change));
+                self.deferred = deferred.clone().map(|deferred| (node.current_term(), deferred));
+                effects.tell_node(Event::ChangeMembership(change.clone()));
             }
-            Plan::Transfer(target) => self.handle(Event::TransferLeadership(target)),
-            Plan::Activate(version) => {
-                self.upgrades.begin_activation(&self.node, version, &mut self.effects);
-                let stamp = Stamp { version, activates: true, adopts_new_rules: true, ..self.stamp() };
-                self.append(stamp.put_on(Batch::default().into_payload()));
-            }
-            Plan::Decide(decision) => self.append(decision.into_payload()),
+            Plan::Transfer(target) => effects.tell_node(Event::TransferLeadership(*target)),
+            Plan::Activate(_) | Plan::Decide(_) => {}
         }
     }
 
     /// Repeats the deferred change, once the change that has interrupted it is committed.
-    pub(super) fn resume_deferred_change(&mut self) {
-        let Some(change) = self.deferred_change() else { return };
-        let must_wait = matches!(
-            self.node.plan_change(change),
-            Err(Refusal::ChangeInProgress | Refusal::TransferInProgress { .. })
-        );
+    pub(super) fn resume_deferred_change(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        let Some(change) = self.deferred_change(node) else { return };
+        let must_wait =
+            matches!(node.plan_change(change), Err(Refusal::ChangeInProgress | Refusal::TransferInProgress { .. }));
         if must_wait {
             return;
         }
         // After any other refusal, the node drops the change.
-        if let Some((_, change)) = self.members.deferred.take() {
-            self.handle(Event::ChangeMembership(change));
+        if let Some((_, change)) = self.deferred.take() {
+            effects.tell_node(Event::ChangeMembership(change));
         }
     }
 
     /// Returns a plan that the node will accept, or the reason why the request is impossible now. Changes nothing.
-    fn plan(&self, request: &ClusterRequest) -> Result<Plan, Refusal> {
-        if self.node.is_halted() {
+    ///
+    /// `admission` is whether the request's [`newcomers`] may become members. The caller checks a plan that has an entry.
+    pub(super) fn plan(
+        &self,
+        node: &Node<impl Storage>,
+        request: &ClusterRequest,
+        book: &Addresses,
+        admission: Result<(), Refusal>,
+    ) -> Result<Plan, Refusal> {
+        if node.is_halted() {
             return Err(Refusal::Halted);
         }
-        let leader = self.node.as_leader().ok_or(Refusal::NotLeader { leader: self.node.leader() })?;
+        let leader = node.as_leader().ok_or(Refusal::NotLeader { leader: node.leader() })?;
 
         let plan = match *request {
             ClusterRequest::TransferLeadership { target } => {
                 // A request without a target joins the running transfer, so that its repetitions do not choose another
                 // voter.
                 let target = target.or(leader.transfer.map(|transfer| transfer.target));
-                let target = target.or_else(|| self.node.best_voter()).ok_or(Refusal::NoOtherVoter)?;
-                return self.node.transfer_refusal(target).map_or(Ok(Plan::Transfer(target)), Err);
+                let target = target.or_else(|| node.best_voter()).ok_or(Refusal::NoOtherVoter)?;
+                return node.transfer_refusal(target).map_or(Ok(Plan::Transfer(target)), Err);
             }
-            ClusterRequest::SetMembers(ref change) => return self.plan_to_set(change),
+            ClusterRequest::SetMembers(ref change) => return self.plan_to_set(node, change, book, admission),
             // `Unchanged` and `NoMember` confirm a change, so they must describe the final, committed configuration.
-            _ if let Err(refusal) = self.check_settled() => Err(refusal),
-            ClusterRequest::Activate { version } => self
-                .upgrades
-                .check_activation(
-                    &self.node,
-                    version,
-                    self.machine.apply_state(),
-                    !self.clocks.awaits_second_clock(&self.node),
-                )
-                .map(|()| Plan::Activate(version)),
-            ClusterRequest::Skip(step) => {
-                self.machine.check_decision(&self.node, SkipDecision::Skip(step)).map(Plan::Decide)
-            }
-            ClusterRequest::ResumeTimers => {
-                self.machine.check_decision(&self.node, SkipDecision::ResumeTimers).map(Plan::Decide)
-            }
-            ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if self.member_role(id).is_none() => {
+            _ if let Err(refusal) = self.check_settled(node) => Err(refusal),
+            ClusterRequest::Activate { version } => Ok(Plan::Activate(version)),
+            ClusterRequest::Skip(step) => Ok(Plan::Decide(SkipDecision::Skip(step))),
+            ClusterRequest::ResumeTimers => Ok(Plan::Decide(SkipDecision::ResumeTimers)),
+            ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if self.member_role(node, id).is_none() => {
                 Err(Refusal::NoMember { id })
             }
-            ClusterRequest::Remove { id } => self.plan_at_once(id, |members| without_member(members, id)),
+            ClusterRequest::Remove { id } => self.plan_at_once(node, id, |members| without_member(members, id)),
             ClusterRequest::Promote { id } | ClusterRequest::AddVoter { id, .. } => {
-                self.plan_to_add(id, request.address(), MemberRole::Voter)
+                self.plan_to_add(node, id, request.address(), MemberRole::Voter, book, admission)
             }
-            ClusterRequest::AddLearner { id, .. } => self.plan_to_add(id, request.address(), MemberRole::Learner),
+            ClusterRequest::AddLearner { id, .. } => {
+                self.plan_to_add(node, id, request.address(), MemberRole::Learner, book, admission)
+            }
         }?;
 
         // The node has further rules, for example that enough of the new voters respond.
         if let Plan::Change { change, .. } = &plan {
-            self.node.plan_change(change)?;
+            node.plan_change(change)?;
         }
         Ok(plan)
     }
 
     /// Plans a request that replaces all members.
-    fn plan_to_set(&self, change: &MembershipChange) -> Result<Plan, Refusal> {
+    fn plan_to_set(
+        &self,
+        node: &Node<impl Storage>,
+        change: &MembershipChange,
+        book: &Addresses,
+        admission: Result<(), Refusal>,
+    ) -> Result<Plan, Refusal> {
         // This request cancels a pending change. But the node cannot cancel a deferred one before it has resumed.
-        if self.deferred_change().is_some() {
+        if self.deferred_change(node).is_some() {
             return Err(Refusal::ChangeInProgress);
         }
 
         // The node never refuses a change with addresses as `Unchanged`, but the origin needs that refusal as its
         // confirmation. So if no address is new, the change is first checked without them.
-        if change.addresses.iter().all(|(id, address)| self.uses_address(*id, address)) {
-            self.node.plan_change(&MembershipChange { addresses: Vec::new(), ..change.clone() })?;
+        if change.addresses.iter().all(|(id, address)| self.uses_address(node, *id, address, book)) {
+            node.plan_change(&MembershipChange { addresses: Vec::new(), ..change.clone() })?;
         }
-        self.node.plan_change(change)?;
+        node.plan_change(change)?;
 
         for (id, address) in &change.addresses {
-            self.check_address_is_free(*id, address)?;
+            self.check_address_is_free(node, *id, address, book)?;
         }
-        for id in change.voters.iter().chain(&change.learners) {
-            if !self.node.configuration().is_member(*id) {
-                self.upgrades.check_new_member(&self.node, *id, self.machine.apply_state())?;
-            }
-        }
+        admission?;
         Ok(Plan::Change { change: change.clone(), deferred: None })
     }
 
     /// Plans a request that gives server `id` this role, whether it is a member or not. With an empty `address`, a
     /// member keeps its address.
-    fn plan_to_add(&self, id: NodeId, address: &str, role: MemberRole) -> Result<Plan, Refusal> {
-        let current = self.node.configuration();
+    fn plan_to_add(
+        &self,
+        node: &Node<impl Storage>,
+        id: NodeId,
+        address: &str,
+        role: MemberRole,
+        book: &Addresses,
+        admission: Result<(), Refusal>,
+    ) -> Result<Plan, Refusal> {
+        let current = node.configuration();
         // A member that has lost its disk has also lost its votes and entries. Its new disk must be recorded first
         // (`rejoin.rs`).
-        if self.member_role(id) == Some(MemberRole::Replaced) {
+        if self.member_role(node, id) == Some(MemberRole::Replaced) {
             return Err(Refusal::DiskLost { id });
         }
-        self.check_address_is_free(id, address)?;
-        if self.member_role(id) == Some(role) && self.uses_address(id, address) {
+        self.check_address_is_free(node, id, address, book)?;
+        if self.member_role(node, id) == Some(role) && self.uses_address(node, id, address, book) {
             return Err(Refusal::Unchanged);
         }
-        if !current.is_member(id) {
-            self.upgrades.check_new_member(&self.node, id, self.machine.apply_state())?;
-        }
+        admission?;
 
         let mut addresses = if address.is_empty() { Vec::new() } else { Vec::from([(id, String::from(address))]) };
         if !current.is_member(id) {
-            addresses.extend(self.moved_address_of_sole_member());
+            addresses.extend(self.moved_address_of_sole_member(node, book));
         }
         let with_member = |members: &Configuration| {
             let mut change = without_member(members, id);
@@ -305,48 +336,59 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // A learner need not catch up first.
         if role == MemberRole::Learner {
-            return self.plan_at_once(id, with_member);
+            return self.plan_at_once(node, id, with_member);
         }
         // A new voter joins the pending change. A change that is based on the current members would cancel it.
-        let base = self.pending_change().map_or_else(|| current.clone(), MembershipChange::configuration);
+        let base = self.pending_change(node).map_or_else(|| current.clone(), MembershipChange::configuration);
         Ok(Plan::Change { change: with_member(&base), deferred: None })
     }
 
     /// Returns this server's new address if it's the only member, and has moved since its address was logged. A server
     /// that it adds would otherwise look for it at the old one.
-    fn moved_address_of_sole_member(&self) -> Option<(NodeId, String)> {
-        let id = self.node.id();
-        let current = self.node.configuration();
+    fn moved_address_of_sole_member(&self, node: &Node<impl Storage>, book: &Addresses) -> Option<(NodeId, String)> {
+        let id = node.id();
+        let current = node.configuration();
         let logged = current.address(id)?;
-        let used = self.address_of(id)?.address;
+        let used = book.address_of(node, id)?.address;
         if current.members() == [id] && used != logged { Some((id, used)) } else { None }
     }
 
     /// Whether the log has this address, and this server's list has not replaced it since.
-    fn uses_address(&self, id: NodeId, address: &str) -> bool {
-        let is_in_use = address.is_empty() || self.address_of(id).is_some_and(|used| used.address == address);
-        is_in_use && is_at(self.node.configuration(), id, address)
+    fn uses_address(&self, node: &Node<impl Storage>, id: NodeId, address: &str, book: &Addresses) -> bool {
+        let is_in_use = address.is_empty() || book.address_of(node, id).is_some_and(|used| used.address == address);
+        is_in_use && is_at(node.configuration(), id, address)
     }
 
     /// Checks that no member other than `id` has this address.
-    fn check_address_is_free(&self, id: NodeId, address: &str) -> Result<(), Refusal> {
+    fn check_address_is_free(
+        &self,
+        node: &Node<impl Storage>,
+        id: NodeId,
+        address: &str,
+        book: &Addresses,
+    ) -> Result<(), Refusal> {
         let has_address =
-            |other: &NodeId| self.address_of(*other).is_some_and(|its| is_same_address(&its.address, address));
-        let holder = self.node.configuration().members().into_iter().filter(|other| *other != id).find(has_address);
+            |other: &NodeId| book.address_of(node, *other).is_some_and(|its| is_same_address(&its.address, address));
+        let holder = node.configuration().members().into_iter().filter(|other| *other != id).find(has_address);
         holder.map_or(Ok(()), |holder| Err(Refusal::AddressTaken { holder }))
     }
 
     /// Plans a change of server `id` that does not wait for a new voter that is catching up.
     ///
     /// `change` is applied to the current members, for now, and to the members of the pending change, for later.
-    fn plan_at_once(&self, id: NodeId, change: impl Fn(&Configuration) -> MembershipChange) -> Result<Plan, Refusal> {
-        let current = self.node.configuration();
-        let deferred = self.pending_change().map(|pending| change(&pending.configuration()));
+    fn plan_at_once(
+        &self,
+        node: &Node<impl Storage>,
+        id: NodeId,
+        change: impl Fn(&Configuration) -> MembershipChange,
+    ) -> Result<Plan, Refusal> {
+        let current = node.configuration();
+        let deferred = self.pending_change(node).map(|pending| change(&pending.configuration()));
         let mut future_voters = deferred.iter().flat_map(|change| &change.voters).copied();
         match future_voters.find(|voter| !current.is_voter(*voter)) {
             // This leader would step down. The deferred change is only in its memory, so the next leader would not have
             // it.
-            Some(voter) if id == self.node.id() => Err(Refusal::PendingVoter { id: voter }),
+            Some(voter) if id == node.id() => Err(Refusal::PendingVoter { id: voter }),
             Some(_) => Ok(Plan::Change { change: change(current), deferred }),
             // No change is pending, or this request cancels the promotion of its only new voter.
             None => Ok(Plan::Change { change: change(current), deferred: None }),
@@ -354,16 +396,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Whether this leader is already making a change for which it has a plan.
-    fn is_in_progress(&self, change: &ClusterRequest) -> bool {
+    fn is_in_progress(&self, node: &Node<impl Storage>, change: &ClusterRequest) -> bool {
         match *change {
             ClusterRequest::AddVoter { id, .. } | ClusterRequest::Promote { id } => {
-                self.member_role(id) == Some(MemberRole::CatchingUp)
-                    && is_at(self.node.configuration(), id, change.address())
+                self.member_role(node, id) == Some(MemberRole::CatchingUp)
+                    && is_at(node.configuration(), id, change.address())
             }
-            ClusterRequest::SetMembers(ref change) => self.pending_change() == Some(change),
-            ClusterRequest::TransferLeadership { .. } => {
-                self.node.as_leader().is_some_and(|own| own.transfer.is_some())
-            }
+            ClusterRequest::SetMembers(ref change) => self.pending_change(node) == Some(change),
+            ClusterRequest::TransferLeadership { .. } => node.as_leader().is_some_and(|own| own.transfer.is_some()),
             // While one of these runs, `plan` refuses it with `ChangeInProgress`.
             ClusterRequest::AddLearner { .. }
             | ClusterRequest::Remove { .. }
@@ -377,10 +417,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// For example, an earlier copy of the attempt has added a server, and another request has removed it since. To
     /// begin the change again would undo that removal.
-    fn may_be_overtaken(&self, change: &ClusterRequest, version: Version) -> Result<bool, StorageError> {
+    fn may_be_overtaken(
+        &self,
+        node: &Node<impl Storage>,
+        change: &ClusterRequest,
+        version: Version,
+    ) -> Result<bool, StorageError> {
         let since = version.configuration_index;
-        let current = self.node.configuration();
-        if self.node.configuration_index() <= since {
+        let current = node.configuration();
+        if node.configuration_index() <= since {
             return Ok(false);
         }
         // This request names all members, so it would undo any other change.
@@ -403,43 +448,28 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
         // Compaction may have removed some of the configurations, so the log cannot rule it out. As an exception, a
         // promotion that a failover has interrupted continues.
-        let is_interrupted = steps_done(current) > 0 && version.term < self.node.current_term();
-        if self.node.log().snapshot_index() > since && !is_interrupted {
+        let is_interrupted = steps_done(current) > 0 && version.term < node.current_term();
+        if node.log().snapshot_index() > since && !is_interrupted {
             return Ok(true);
         }
 
         // If the count ever decreases, another change has undone a step.
-        let later = self.node.storage().configurations()?.into_iter().filter(|(index, _)| *index > since);
+        let later = node.storage().configurations()?.into_iter().filter(|(index, _)| *index > since);
         Ok(!later.map(|(_, members)| steps_done(&members)).is_sorted())
-    }
-
-    /// Returns the role and the address of each member, for the status.
-    pub(in crate::replica) fn member_statuses(&self) -> Vec<MemberStatus> {
-        let address = |id| self.address_of(id).map(|found| found.address);
-        // The log of an old disk does not show its replacement.
-        let is_old_disk = |id| id == self.node.id() && self.members.removal.is_other_disk;
-        let role = |id| if is_old_disk(id) { Some(MemberRole::Replaced) } else { self.member_role(id) };
-        let status = |id| Some(MemberStatus { id, role: role(id)?, address: address(id) });
-        self.node.configuration().members().into_iter().filter_map(status).collect()
-    }
-
-    /// Whether a membership change is uncommitted, or waits for new voters to catch up.
-    pub(in crate::replica) fn is_changing(&self) -> bool {
-        !self.node.is_settled() || self.pending_change().is_some()
     }
 
     /// Returns the role of a member, or `None` for a non-member. Only the leader can tell that a member is catching up,
     /// or that another server has lost its disk.
-    pub(super) fn member_role(&self, id: NodeId) -> Option<MemberRole> {
-        let current = self.node.configuration();
+    pub(super) fn member_role(&self, node: &Node<impl Storage>, id: NodeId) -> Option<MemberRole> {
+        let current = node.configuration();
         if !current.is_member(id) {
             return None;
         }
 
-        let is_replaced = if id == self.node.id() {
-            self.node.is_replaced()
+        let is_replaced = if id == node.id() {
+            node.is_replaced()
         } else {
-            self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(Progress::has_lost_disk)
+            node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(Progress::has_lost_disk)
         };
         let role = if is_replaced || current.incarnation(id).is_vacant() {
             MemberRole::Replaced
@@ -448,7 +478,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else if current.is_voter(id) {
             // It is only among the old voters of a joint configuration.
             MemberRole::Leaving
-        } else if self.pending_change().is_some_and(|change| change.voters.contains(&id)) {
+        } else if self.pending_change(node).is_some_and(|change| change.voters.contains(&id)) {
             MemberRole::CatchingUp
         } else {
             MemberRole::Learner
@@ -457,19 +487,30 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the change that waits for new voters to catch up, also while it is deferred.
-    pub(super) fn pending_change(&self) -> Option<&MembershipChange> {
-        match &self.node.as_leader()?.promotion {
+    pub(super) fn pending_change<'a>(&'a self, node: &'a Node<impl Storage>) -> Option<&'a MembershipChange> {
+        match &node.as_leader()?.promotion {
             Some(promotion) => Some(&promotion.change),
-            None => self.deferred_change(),
+            None => self.deferred_change(node),
         }
     }
 
     /// Returns the deferred change. It expires with the leadership, because another leader may change the members.
-    fn deferred_change(&self) -> Option<&MembershipChange> {
-        let (term, change) = self.members.deferred.as_ref()?;
-        let is_same_leadership = *term == self.node.current_term() && self.node.role() == RoleName::Leader;
+    fn deferred_change(&self, node: &Node<impl Storage>) -> Option<&MembershipChange> {
+        let (term, change) = self.deferred.as_ref()?;
+        let is_same_leadership = *term == node.current_term() && node.role() == RoleName::Leader;
         if is_same_leadership { Some(change) } else { None }
     }
+}
+
+/// Returns the servers that a request names as members, and that aren't members yet.
+pub(in crate::replica) fn newcomers(members: &Configuration, request: &ClusterRequest) -> Vec<NodeId> {
+    let mut ids = match request {
+        ClusterRequest::SetMembers(change) => [&change.voters[..], &change.learners].concat(),
+        ClusterRequest::AddVoter { id, .. } | ClusterRequest::AddLearner { id, .. } => Vec::from([*id]),
+        _ => Vec::new(),
+    };
+    ids.retain(|id| !members.is_member(*id));
+    ids
 }
 
 /// Returns the change to the members of `current` without server `id`.

@@ -11,8 +11,9 @@
 use alloc::boxed::Box;
 
 use crate::replica::request::{Outcome, RequestId};
-use crate::types::error::{Obstacle, Refusal};
+use crate::types::error::{Fault, Obstacle, Refusal};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Token, Verdict};
+use crate::types::version::Versions;
 use crate::types::{LogIndex, NodeId, Term};
 
 /// A request that has no outcome yet.
@@ -64,6 +65,43 @@ struct Confirmed {
     version: u32,
 }
 
+/// How far this server has got with the versions of its state machine. It decides how an activation ends.
+#[derive(Clone, Debug)]
+pub(in crate::replica) struct Migration {
+    pub(in crate::replica) id: NodeId,
+    pub(in crate::replica) supported: Versions,
+    pub(in crate::replica) active: u32,
+    /// The version of this server's state. It is behind the active one while a task migrates.
+    pub(in crate::replica) migrated: u32,
+    /// Whether this server has halted in a migration, or is blocked by its panic.
+    pub(in crate::replica) has_failed: bool,
+    pub(in crate::replica) fault: Option<Fault>,
+}
+
+impl Migration {
+    /// Returns the outcome of an activation that ends now, if this server has the entry that activates `version`, or a
+    /// leader has confirmed it. It must not suggest that nothing was done.
+    pub(super) fn outcome_of_activation(&self, version: u32, is_confirmed: bool) -> Option<Outcome> {
+        if version <= self.migrated {
+            return Some(Outcome::Done);
+        }
+        let version = if is_confirmed || version <= self.active {
+            version
+        } else if self.has_failed && self.supported.contains(version) {
+            // An activation is committed, but perhaps of a lower version than the requested one.
+            self.migrated + 1
+        } else {
+            return None;
+        };
+        let id = self.id;
+        let obstacle = match self.fault.clone() {
+            Some(fault) => Obstacle::Halted { id, version, fault: Box::new(fault) },
+            None => Obstacle::Migrating { id, version },
+        };
+        Some(Outcome::Blocked(Box::new(obstacle)))
+    }
+}
+
 impl OpenRequest {
     pub(super) const fn new(owner: Owner, attempt: Attempt) -> Self {
         let reason = Refusal::NotLeader { leader: None };
@@ -76,12 +114,14 @@ impl OpenRequest {
     }
 
     /// Returns the version of the state machine, if this request is an activation.
-    pub(super) const fn activated_version(&self) -> Option<u32> {
+    const fn activated_version(&self) -> Option<u32> {
         if let ClusterRequest::Activate { version } = self.attempt.change { Some(version) } else { None }
     }
 
-    pub(super) const fn is_confirmed(&self) -> bool {
-        self.confirmed.is_some()
+    /// Returns the outcome if the request is given up now, for this reason or for the one that it was waiting for.
+    pub(super) fn outcome_so_far(&self, reason: Option<Refusal>, migration: &Migration) -> Outcome {
+        let of_activation = |version| migration.outcome_of_activation(version, self.confirmed.is_some());
+        self.activated_version().and_then(of_activation).unwrap_or_else(|| self.cancelled(reason))
     }
 
     /// Whether this is a response to the current attempt. Responses to earlier attempts and from earlier leaders are
@@ -151,7 +191,7 @@ impl OpenRequest {
     }
 
     /// Returns the outcome if the request ends now, for this reason or for the one that it was waiting for.
-    pub(super) fn cancelled(&self, reason: Option<Refusal>) -> Outcome {
+    fn cancelled(&self, reason: Option<Refusal>) -> Outcome {
         match (self.confirmed, self.attempt.version) {
             (Some(_), _) => Outcome::Done,
             // A leader may have begun the change, so it must not be reported as refused.

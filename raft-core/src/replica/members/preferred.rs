@@ -5,14 +5,13 @@
 //! wait. Only a long leadership resets it. A server that cannot win or keep the leadership therefore disturbs its group
 //! less and less.
 
+use super::Members;
 use super::origin::Owner;
-use crate::node::status::MemberRole;
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::node::Node;
+use crate::replica::effects::Effects;
+use crate::replica::permit::Permit;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::message::cluster_request::ClusterRequest;
-use crate::types::readiness::Readiness;
 
 /// The timers that decide when this server asks for the leadership.
 #[derive(Debug, Default)]
@@ -27,28 +26,42 @@ pub(super) struct Preference {
     first_wait: Option<u32>,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Sets whether this server is the preferred leader. One that stops must not ask for the leadership.
+impl Preference {
+    pub(super) const fn is_preferred(&self) -> bool {
+        self.first_wait.is_some()
+    }
+}
+
+impl Members {
+    pub(in crate::replica) const fn transfer_permit(&self) -> Permit {
+        self.transfer_permit
+    }
+
+    pub(in crate::replica) const fn transfer_permit_mut(&mut self) -> &mut Permit {
+        &mut self.transfer_permit
+    }
+
+    /// Sets whether this server is the preferred leader.
     pub(in crate::replica) fn prefer_as_leader(&mut self, after_ticks: Option<u32>) {
-        if self.members.preference.first_wait != after_ticks && self.stop.step.is_none() {
-            self.members.preference = Preference { first_wait: after_ticks, ..Preference::default() };
+        if self.preference.first_wait != after_ticks {
+            self.preference = Preference { first_wait: after_ticks, ..Preference::default() };
             self.withdraw_transfer_request();
         }
     }
 
     /// Whether this server has an open request for the leadership.
-    pub(crate) fn is_seeking_leadership(&self) -> bool {
-        self.members.requests.iter().any(|open| open.owner == Owner::PreferredLeader)
+    pub(in crate::replica) fn is_seeking_leadership(&self) -> bool {
+        self.requests.iter().any(|open| open.owner == Owner::PreferredLeader)
     }
 
     /// Advances the timers, and asks for the leadership once this server has been fit for the whole wait.
-    pub(super) fn tick_preference(&mut self) {
-        let Some(first_wait) = self.members.preference.first_wait.map(u64::from) else { return };
-        let is_leader = self.node.as_leader().is_some();
-        let is_fit = !is_leader && self.is_fit_to_lead();
+    pub(super) fn tick_preference(&mut self, node: &Node<impl Storage>, is_fit_to_lead: bool, effects: &mut Effects) {
+        let Some(first_wait) = self.preference.first_wait.map(u64::from) else { return };
+        let is_leader = node.as_leader().is_some();
+        let is_fit = !is_leader && is_fit_to_lead;
 
         // A long leadership shows that the last transfer was worth its cost, so the backoff is cleared.
-        let own = &mut self.members.preference;
+        let own = &mut self.preference;
         own.leading_ticks = if is_leader { own.leading_ticks.saturating_add(1) } else { 0 };
         if own.leading_ticks > first_wait.saturating_mul(LONG_LEADERSHIP_WAITS) {
             own.requests = 0;
@@ -63,29 +76,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         own.fit_ticks = own.fit_ticks.saturating_add(1);
         let wait = first_wait.saturating_mul(2_u64.saturating_pow(own.requests.min(DOUBLINGS_MAX)));
         // The permit limits how many groups of a host transfer their leadership at once.
-        if own.fit_ticks >= wait && self.shares.transfer_permit.request() {
+        if own.fit_ticks >= wait && self.transfer_permit.request() {
             own.fit_ticks = 0;
             own.requests = own.requests.saturating_add(1);
             self.withdraw_transfer_request();
-            let target = Some(self.node.id());
-            self.open_request(Owner::PreferredLeader, ClusterRequest::TransferLeadership { target });
+            let target = Some(node.id());
+            self.open_request(node, Owner::PreferredLeader, ClusterRequest::TransferLeadership { target }, effects);
         }
-    }
-
-    /// Whether this server could lead and would keep the leadership. A leader with a low disk or a stalled state
-    /// machine would pass it on.
-    fn is_fit_to_lead(&self) -> bool {
-        self.readiness() == Readiness::Ready
-            && self.member_role(self.node.id()) == Some(MemberRole::Voter)
-            && self.node.has_free_space()
-            && !self.snapshots.is_low()
-            && !self.machine.is_stalled(&self.node)
     }
 
     /// Stops repeating the open request, if there is one, and returns its permit. A transfer that has begun continues.
     fn withdraw_transfer_request(&mut self) {
-        self.members.requests.retain(|open| open.owner != Owner::PreferredLeader);
-        self.shares.transfer_permit.clear();
+        self.requests.retain(|open| open.owner != Owner::PreferredLeader);
+        self.transfer_permit.clear();
     }
 }
 

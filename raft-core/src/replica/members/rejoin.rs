@@ -27,9 +27,10 @@
 //!   a reset, or a restart ────> Resuming ──┘
 //! ```
 
+use super::Members;
 use super::own::records_own_disk;
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::config::FormerMembership;
@@ -37,7 +38,6 @@ use crate::types::error::{Refusal, RejoinDelay};
 use crate::types::event::Event;
 use crate::types::message::cluster_request::{Content, OldDisk, RecordedMember};
 use crate::types::notice::Notice;
-use crate::types::version::Versions;
 use crate::types::{Incarnation, LineageId, NodeId};
 
 /// The progress of this server's rejoin.
@@ -121,149 +121,172 @@ impl Rejoin {
 }
 
 // The side of the server with the new disk.
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Returns the membership to which this server is returning with a new disk, or the one that has halted it with
-    /// [`Fault::OtherCluster`](crate::error::Fault::OtherCluster). Store it when it changes, and pass it to the next start
-    /// as [`Config::rejoin`](crate::Config::rejoin). Otherwise a restart delays the rejoin, or undoes the halt.
-    #[must_use]
-    pub const fn former_membership(&self) -> Option<FormerMembership> {
-        match self.members.rejoin.phase {
-            Phase::Asking => self.node.other_cluster(),
+impl Members {
+    /// The membership to which this server is returning with a new disk.
+    pub(in crate::replica) const fn former_membership(&self, node: &Node<impl Storage>) -> Option<FormerMembership> {
+        match self.rejoin.phase {
+            Phase::Asking => node.other_cluster(),
             Phase::Resuming { former } | Phase::Accepted { former, .. } => Some(former),
         }
     }
 
     /// Whether this server has a new disk, and does not have its role again yet.
-    #[must_use]
-    pub const fn is_rejoining(&self) -> bool {
-        !matches!(self.members.rejoin.phase, Phase::Asking)
-            || (self.node.has_lost_disk() && !self.node.config().was_deleted)
+    pub(in crate::replica) const fn is_rejoining(&self, node: &Node<impl Storage>) -> bool {
+        !matches!(self.rejoin.phase, Phase::Asking) || (node.has_lost_disk() && !node.config().was_deleted)
     }
 
     /// Whether this server was a voter, and its rejoin has not ended.
-    pub(in crate::replica) fn awaits_former_vote(&self) -> bool {
-        self.former_membership().is_some_and(|former| former.was_voter)
+    pub(in crate::replica) fn awaits_former_vote(&self, node: &Node<impl Storage>) -> bool {
+        self.former_membership(node).is_some_and(|former| former.was_voter)
     }
 
     /// Repeats the requests of a rejoin, or ends it.
-    pub(super) fn tick_rejoin(&mut self) {
-        if !self.is_rejoining() {
+    pub(super) fn tick_rejoin(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        if !self.is_rejoining(node) {
             return;
         }
-        let is_recorded = self.node.is_settled() && records_own_disk(self.node.configuration(), &self.node);
-        if is_recorded && !self.is_demoted() {
-            return self.end_rejoin(Notice::Rejoined);
+        let is_recorded = node.is_settled() && records_own_disk(node.configuration(), node);
+        if is_recorded && !self.is_demoted(node) {
+            return self.end_rejoin(Notice::Rejoined, effects);
         }
 
-        self.report_rejoin_delay();
-        if !self.node.is_heartbeat_due() {
+        self.report_rejoin_delay(node, effects);
+        if !node.is_heartbeat_due() {
             return;
         }
         // The request continues while this server catches up, because the response also reveals a removal.
-        let request =
-            Content::ReplaceDisk(self.members.rejoin.old_disk(self.node.now(), self.node.election_timeouts(1)));
-        self.send_to_leader(&request);
+        let request = Content::ReplaceDisk(self.rejoin.old_disk(node.now(), node.election_timeouts(1)));
+        self.send_to_leader(node, &request, effects);
         if is_recorded {
-            self.request_promotion();
+            self.request_promotion(node, effects);
         }
     }
 
     /// Handles the leader's response to the request of the disk `new`.
-    pub(super) fn on_replace_disk_response(&mut self, new: Incarnation, result: Result<RecordedMember, RejoinDelay>) {
-        if new != self.node.incarnation() || !self.is_rejoining() {
+    pub(in crate::replica) fn on_replace_disk_response(
+        &mut self,
+        node: &Node<impl Storage>,
+        new: Incarnation,
+        result: Result<RecordedMember, RejoinDelay>,
+        effects: &mut Effects,
+    ) {
+        if new != node.incarnation() || !self.is_rejoining(node) {
             return;
         }
         match result {
-            Ok(member) => self.on_rejoin_accepted(member),
+            Ok(member) => self.on_rejoin_accepted(node, member),
             // An operator has removed this server, and chooses its role when adding it again.
-            Err(RejoinDelay::Refused(Refusal::NoMember { .. })) if self.former_membership().is_some() => {
-                self.end_rejoin(Notice::RejoinCancelled);
+            Err(RejoinDelay::Refused(Refusal::NoMember { .. })) if self.former_membership(node).is_some() => {
+                self.end_rejoin(Notice::RejoinCancelled, effects);
             }
-            Err(delay) => self.members.rejoin.wait.reason = delay,
+            Err(delay) => self.rejoin.wait.reason = delay,
         }
     }
 
     /// Records that the leader has accepted a request.
-    fn on_rejoin_accepted(&mut self, member: RecordedMember) {
+    fn on_rejoin_accepted(&mut self, node: &Node<impl Storage>, member: RecordedMember) {
         // No other process runs as this member. An earlier `Replaced` came from late responses of the old disk.
-        self.members.removal.on_member();
-        let stored_at = self.node.now() + self.node.election_timeouts(1);
-        self.members.rejoin.accept(member, self.node.incarnation(), self.node.lineage(), stored_at);
+        self.removal.on_member();
+        let stored_at = node.now() + node.election_timeouts(1);
+        self.rejoin.accept(member, node.incarnation(), node.lineage(), stored_at);
         if !member.disk.is_known() {
             self.on_added();
         }
     }
 
     /// Counts a tick of waiting, and reports each new reason for a long wait.
-    fn report_rejoin_delay(&mut self) {
-        let patience = self.node.election_timeouts(PATIENCE_TIMEOUTS);
-        let rejoin = &mut self.members.rejoin;
+    fn report_rejoin_delay(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        let patience = node.election_timeouts(PATIENCE_TIMEOUTS);
+        let rejoin = &mut self.rejoin;
         rejoin.wait.ticks += 1;
         let delay = rejoin.wait.reason;
         if rejoin.wait.ticks.is_multiple_of(patience) && rejoin.reported != Some(delay) {
             rejoin.reported = Some(delay);
-            self.effects.notice(Notice::RejoinDelayed(delay));
+            effects.notice(Notice::RejoinDelayed(delay));
         }
     }
 
-    fn end_rejoin(&mut self, notice: Notice) {
-        self.members.rejoin = Rejoin::default();
+    fn end_rejoin(&mut self, notice: Notice, effects: &mut Effects) {
+        self.rejoin = Rejoin::default();
         self.withdraw_promotion();
-        self.effects.notice(notice);
+        effects.notice(notice);
     }
 }
 
+/// A request to replace a disk that the leader has accepted so far.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Replacement {
+    id: NodeId,
+    /// The member before the next step.
+    member: RecordedMember,
+    /// The old disk that the request names, and the new one. `None` if the new one is recorded already.
+    disks: Option<(Incarnation, Incarnation)>,
+}
+
 // The side of the leader.
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Checks the request that the disk `new` replaces the old one of member `id`, and takes its next step. Returns the
-    /// member as it was before that step.
-    pub(super) fn replace_disk(
-        &mut self,
+impl Members {
+    /// Checks the request that the disk `new` replaces the old one of member `id`.
+    pub(in crate::replica) fn check_replacement(
+        &self,
+        node: &Node<impl Storage>,
         id: NodeId,
         old: OldDisk,
         new: Incarnation,
-        versions: Versions,
-    ) -> Result<RecordedMember, RejoinDelay> {
-        self.check_settled()?;
-        let members = self.node.configuration();
+        transport: &mut impl Transport,
+    ) -> Result<Replacement, RejoinDelay> {
+        self.changes.check_settled(node)?;
+        let members = node.configuration();
         if !members.is_member(id) {
             return Err(Refusal::NoMember { id }.into());
         }
         let has_vote = members.is_voter(id);
-        let awaits_vote = self.pending_change().is_some_and(|change| change.voters.contains(&id));
+        let awaits_vote = self.changes.pending_change(node).is_some_and(|change| change.voters.contains(&id));
         let member = RecordedMember { disk: members.incarnation(id), is_voter: has_vote || awaits_vote };
         if member.disk.matches(new) {
-            return Ok(member);
+            return Ok(Replacement { id, member, disks: None });
         }
 
         let is_vacant = member.disk.is_vacant();
-        if !is_vacant && self.node.may_be_running(id) {
+        if !is_vacant && node.may_be_running(id) {
             return Err(RejoinDelay::OldDiskResponds);
         }
         let named = match old {
             OldDisk::Discarded(disk) if names(disk, member.disk) => disk,
             OldDisk::Discarded(_) => return Err(RejoinDelay::OtherDisk),
             OldDisk::Reported(disk) => {
-                let has_address = !self.has_unverified_address(id) && self.transport.confirm_address(id, new);
+                let has_address =
+                    !self.addresses.has_unverified_address(node, id) && transport.confirm_address(id, new);
                 if !has_address {
                     return Err(RejoinDelay::AddressUnconfirmed);
                 }
                 disk
             }
         };
-        // The new machine may run another release than the old one.
-        self.upgrades.record_versions(&self.node, id, versions);
-        self.upgrades.check_new_member(&self.node, id, self.machine.apply_state())?;
+        Ok(Replacement { id, member, disks: Some((named, new)) })
+    }
+}
 
-        // The sender first needs this response, to learn its old disk and its role.
-        if !names(named, member.disk) {
-            return Ok(member);
+impl Replacement {
+    /// Whether the configuration doesn't record the new disk yet.
+    pub(in crate::replica) const fn is_open(&self) -> bool {
+        self.disks.is_some()
+    }
+
+    /// Takes the next step, if the request names the recorded disk. Returns the member as it was before that.
+    pub(in crate::replica) fn advance(
+        self,
+        node: &Node<impl Storage>,
+        effects: &mut Effects,
+    ) -> Result<RecordedMember, RejoinDelay> {
+        let Self { id, member, disks } = self;
+        // Until it names that disk, the sender needs this response to learn its old disk and its role.
+        if let Some((_, new)) = disks.filter(|(named, _)| names(*named, member.disk)) {
+            node.check_no_change()?;
+            if node.configuration().is_voter(id) && !member.disk.is_vacant() {
+                node.check_vacancy(id)?;
+            }
+            effects.tell_node(Event::ReplaceDisk(id, new));
         }
-        self.node.check_no_change()?;
-        if has_vote && !is_vacant {
-            self.node.check_vacancy(id)?;
-        }
-        self.handle(Event::ReplaceDisk(id, new));
         Ok(member)
     }
 }

@@ -30,14 +30,13 @@
 //! bincode numbers variants by position, so `Body::OpeningGreeting`, `Refusal::LargeId` and `InitRefusal::OlderRelease`
 //! keep their places, although this release never sends them.
 
+use super::Members;
 use super::origin::Owner;
 use super::rejoin::PATIENCE_TIMEOUTS;
 use crate::node::Node;
 use crate::node::status::MemberRole;
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::message::cluster_request::{ClusterRequest, Content};
 use crate::types::message::{Body, Message};
 
@@ -59,28 +58,28 @@ impl Message {
 }
 
 // The promotion after a rejoin.
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+impl Members {
     /// Whether this server was a voter before its rejoin, and isn't one now.
-    pub(super) fn is_demoted(&self) -> bool {
-        self.awaits_former_vote() && self.member_role(self.node.id()) != Some(MemberRole::Voter)
+    pub(super) fn is_demoted(&self, node: &Node<impl Storage>) -> bool {
+        self.awaits_former_vote(node) && self.changes.member_role(node, node.id()) != Some(MemberRole::Voter)
     }
 
     /// Asks for this server's vote, unless that request is open.
-    pub(super) fn request_promotion(&mut self) {
-        if self.members.requests.iter().all(|open| open.owner != Owner::Rejoin) {
-            self.open_request(Owner::Rejoin, ClusterRequest::Promote { id: self.node.id() });
+    pub(super) fn request_promotion(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
+        if self.requests.iter().all(|open| open.owner != Owner::Rejoin) {
+            self.open_request(node, Owner::Rejoin, ClusterRequest::Promote { id: node.id() }, effects);
         }
     }
 
     pub(super) fn withdraw_promotion(&mut self) {
-        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
+        self.requests.retain(|open| open.owner != Owner::Rejoin);
     }
 
     /// Returns whether the node may respond to a message that introduces a member. Its sender would record this disk.
-    pub(super) fn admit_introduction(&mut self) -> bool {
+    pub(super) fn admit_introduction(&mut self, node: &Node<impl Storage>) -> bool {
         // The leader that adds this server may never respond to its requests: it may have another lineage, for example.
-        let expects_response = self.members.rejoin.wait.ticks < self.node.election_timeouts(PATIENCE_TIMEOUTS);
-        if self.awaits_former_vote() && expects_response {
+        let expects_response = self.rejoin.wait.ticks < node.election_timeouts(PATIENCE_TIMEOUTS);
+        if self.awaits_former_vote(node) && expects_response {
             return false;
         }
         self.on_added();
@@ -89,7 +88,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Forgets the former role, because an operator adds this server, and has chosen its role.
     pub(super) fn on_added(&mut self) {
-        if let Some(former) = self.members.rejoin.former_mut() {
+        if let Some(former) = self.rejoin.former_mut() {
             former.was_voter = false;
         }
         self.withdraw_promotion();

@@ -14,20 +14,26 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::replica::Replica;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::replica::request::{Outcome, RequestId};
-use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::error::Refusal;
 use crate::types::message::cluster_request::{Content, Health, Token};
 use crate::types::quorum::Configuration;
-use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId};
+
+/// The open checks of this server, and its links to the other members.
+#[derive(Debug, Default)]
+pub(super) struct StopChecks {
+    open: Vec<StopCheck>,
+    /// The tick at which each member has last reported its health. A report shows a link that works both ways.
+    reached_at: BTreeMap<NodeId, u64>,
+}
 
 /// One open check, with the reports that it has received.
 #[derive(Debug)]
-pub(super) struct StopCheck {
+struct StopCheck {
     request: RequestId,
     /// The server that is to be stopped.
     server: NodeId,
@@ -44,16 +50,26 @@ pub(super) struct StopCheck {
     links: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+impl StopChecks {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// Begins to check whether the cluster continues if `server` is stopped now.
-    pub(in crate::replica) fn check_stoppable(&mut self, request: RequestId, server: NodeId) {
-        if self.node.is_halted() {
-            self.effects.reply(request, Outcome::Refused(Refusal::Halted));
-        } else if self.members.stop_checks.len() >= super::REQUESTS_MAX {
-            self.effects.reply(request, Outcome::Refused(Refusal::Overloaded));
+    pub(super) fn begin(
+        &mut self,
+        node: &Node<impl Storage>,
+        request: RequestId,
+        server: NodeId,
+        effects: &mut Effects,
+    ) {
+        if node.is_halted() {
+            effects.reply(request, Outcome::Refused(Refusal::Halted));
+        } else if self.open.len() >= super::REQUESTS_MAX {
+            effects.reply(request, Outcome::Refused(Refusal::Overloaded));
         } else {
-            let token = self.effects.next_token();
-            let deadline = self.node.now().saturating_add(self.node.election_timeouts(2));
+            let token = effects.next_token();
+            let deadline = node.now().saturating_add(node.election_timeouts(2));
             let check = StopCheck {
                 request,
                 server,
@@ -63,92 +79,111 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 applied: BTreeMap::new(),
                 links: BTreeMap::new(),
             };
-            self.members.stop_checks.push(check);
+            self.open.push(check);
         }
     }
 
     /// Ends the checks whose deadline has passed, and asks all peers for their health while any check is open.
-    pub(super) fn tick_stop_checks(&mut self) {
-        let now = self.node.now();
-        self.end_stop_checks(|check| if now >= check.deadline { Some(check.result()) } else { None });
-        if self.members.stop_checks.is_empty() {
+    pub(super) fn tick(
+        &mut self,
+        node: &Node<impl Storage>,
+        peers: Vec<NodeId>,
+        is_healthy: bool,
+        effects: &mut Effects,
+    ) {
+        let now = node.now();
+        self.end(|check| if now >= check.deadline { Some(check.result()) } else { None }, effects);
+        if self.open.is_empty() {
             return;
         }
 
         // One round of questions serves all open checks. This server's own report needs no message.
-        let token = self.effects.next_token();
-        for to in self.peer_ids() {
+        let token = effects.next_token();
+        for to in peers {
             // The links go first, because the check is decided when the health report arrives.
-            self.effects.send(to, Content::AskLinks(token));
-            self.effects.send(to, Content::AskHealth(token));
+            effects.send(to, Content::AskLinks(token));
+            effects.send(to, Content::AskHealth(token));
         }
-        self.on_links(self.node.id(), token, &self.reached_members());
-        self.on_health(self.node.id(), &self.health(token));
+        self.on_links(node.id(), token, &self.reached_members(node));
+        self.on_health(node, node.id(), &self.health(node, token, is_healthy), effects);
     }
 
     /// Refuses all open checks, because this server has halted.
-    pub(super) fn abort_stop_checks(&mut self) {
-        self.end_stop_checks(|_| Some(Err(Refusal::Halted)));
+    pub(super) fn abort(&mut self, effects: &mut Effects) {
+        self.end(|_| Some(Err(Refusal::Halted)), effects);
     }
 
     /// Sends this server's health to a member that has asked for it.
-    pub(super) fn on_ask_health(&mut self, from: NodeId, token: Token) {
-        if self.node.configuration().is_member(from) {
-            self.effects.send(from, Content::Health(self.health(token)));
+    pub(super) fn on_ask_health(
+        &mut self,
+        node: &Node<impl Storage>,
+        from: NodeId,
+        token: Token,
+        is_healthy: bool,
+        effects: &mut Effects,
+    ) {
+        if node.configuration().is_member(from) {
+            effects.send(from, Content::Health(self.health(node, token, is_healthy)));
         }
     }
 
     /// Sends this server's links to a member that has asked for them, and probes the missing ones. The question is
     /// repeated, so a later response has the result.
-    pub(super) fn on_ask_links(&mut self, from: NodeId, token: Token) {
-        if !self.node.configuration().is_member(from) {
+    pub(super) fn on_ask_links(
+        &mut self,
+        node: &Node<impl Storage>,
+        from: NodeId,
+        token: Token,
+        effects: &mut Effects,
+    ) {
+        if !node.configuration().is_member(from) {
             return;
         }
-        let reached = self.reached_members();
-        let probe = self.effects.next_token();
-        for to in self.node.configuration().members() {
+        let reached = self.reached_members(node);
+        let probe = effects.next_token();
+        for to in node.configuration().members() {
             // The sender probes its own links.
-            if to != from && to != self.node.id() && !reached.contains(&to) {
-                self.effects.send(to, Content::AskHealth(probe));
+            if to != from && to != node.id() && !reached.contains(&to) {
+                effects.send(to, Content::AskHealth(probe));
             }
         }
-        self.effects.send(from, Content::Links(token, reached));
+        effects.send(from, Content::Links(token, reached));
     }
 
     /// Passes the links of a server to all open checks. The next health report decides whether they succeed.
     pub(super) fn on_links(&mut self, from: NodeId, token: Token, reached: &[NodeId]) {
-        for check in self.members.stop_checks.iter_mut().filter(|check| check.is_recent(token)) {
+        for check in self.open.iter_mut().filter(|check| check.is_recent(token)) {
             check.links.entry(from).or_default().extend(reached);
         }
     }
 
     /// Passes a report to all open checks, and ends those that succeed with it.
-    pub(super) fn on_health(&mut self, from: NodeId, health: &Health) {
-        let now = self.node.now();
-        self.members.reached_at.insert(from, now);
-        self.members.reached_at.retain(|id, _| self.node.configuration().is_member(*id));
+    pub(super) fn on_health(
+        &mut self,
+        node: &Node<impl Storage>,
+        from: NodeId,
+        health: &Health,
+        effects: &mut Effects,
+    ) {
+        let now = node.now();
+        self.reached_at.insert(from, now);
+        self.reached_at.retain(|id, _| node.configuration().is_member(*id));
 
-        for check in &mut self.members.stop_checks {
+        for check in &mut self.open {
             check.record(from, health);
         }
         // A check only fails at its deadline, because further reports may still complete the quorum.
-        self.end_stop_checks(|check| if check.result().is_ok() { Some(Ok(())) } else { None });
+        self.end(|check| if check.result().is_ok() { Some(Ok(())) } else { None }, effects);
     }
 
     /// Returns the members that have reported their health to this server within the last election timeout.
-    fn reached_members(&self) -> Vec<NodeId> {
-        let since = self.node.now().saturating_sub(self.node.election_timeouts(1));
-        self.members.reached_at.iter().filter(|(_, at)| **at >= since).map(|(id, _)| *id).collect()
+    fn reached_members(&self, node: &Node<impl Storage>) -> Vec<NodeId> {
+        let since = node.now().saturating_sub(node.election_timeouts(1));
+        self.reached_at.iter().filter(|(_, at)| **at >= since).map(|(id, _)| *id).collect()
     }
 
     /// Returns this server's report for the question with this token.
-    fn health(&self, token: Token) -> Health {
-        let node = &self.node;
-        // A quorum cannot count on a server whose state machine hangs (is *stalled*), or that drops entries for lack of
-        // space. It drops them if its disk is full, or if it is *low alone*: nearly full, while the others are a quorum
-        // with space (`snapshots/growth.rs`).
-        let is_ready = self.readiness() == Readiness::Ready && !self.machine.is_stalled(&self.node);
-        let is_healthy = is_ready && self.node.has_free_space() && !self.snapshots.is_low_alone(&self.node);
+    fn health(&self, node: &Node<impl Storage>, token: Token, is_healthy: bool) -> Health {
         let applied = if is_healthy { Some(node.last_applied()) } else { None };
 
         // Only a leader that has committed in its term has the current commit index. Its configuration must be
@@ -159,16 +194,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Ends each check for which `result_of` returns a result, and replies to its request.
-    fn end_stop_checks(&mut self, result_of: impl Fn(&StopCheck) -> Option<Result<(), Refusal>>) {
+    fn end(&mut self, result_of: impl Fn(&StopCheck) -> Option<Result<(), Refusal>>, effects: &mut Effects) {
         let mut ended = Vec::new();
-        self.members.stop_checks.retain(|check| {
+        self.open.retain(|check| {
             let Some(result) = result_of(check) else { return true };
             ended.push((check.request, result));
             false
         });
 
         for (request, result) in ended {
-            self.effects.reply(request, result.map_or_else(Outcome::Refused, |()| Outcome::Done));
+            effects.reply(request, result.map_or_else(Outcome::Refused, |()| Outcome::Done));
         }
     }
 }

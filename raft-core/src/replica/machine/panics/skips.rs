@@ -64,7 +64,7 @@ impl Panics {
         node: &Node<impl Storage>,
         decision: SkipDecision,
         skipped: &Skipped,
-    ) -> Result<SkipDecision, Refusal> {
+    ) -> Result<(), Refusal> {
         match decision {
             SkipDecision::Skip(step) => self.check_skip(node, step, skipped)?,
             SkipDecision::ResumeTimers => self.check_resumption(node, skipped)?,
@@ -75,7 +75,7 @@ impl Panics {
 
         // The node must accept the entry, which is small, but not an empty proposal (`false`).
         let entry_bytes = Entry::counted_bytes_of(&[0; Batch::HEADER_LEN]);
-        node.proposal_refusal(false, entry_bytes).map_or(Ok(decision), Err)
+        node.proposal_refusal(false, entry_bytes).map_or(Ok(()), Err)
     }
 
     /// Checks that no server can have acknowledged a write that depends on this step.
