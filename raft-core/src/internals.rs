@@ -5,11 +5,11 @@ pub use crate::host::{Groups, OpenMode, Route, Scheduler, StopProbe, cannot_gree
 pub use crate::node::extensions::founding::StalledFounding;
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
 pub use crate::replica::decoding::check_entry;
+pub use crate::replica::hosting::share;
 pub use crate::replica::machine::backup::BackupReceiver;
 pub use crate::replica::machine::import::Import;
 pub use crate::replica::machine::replay::Replay;
 pub use crate::replica::request::STALL_MAX;
-pub use crate::replica::shares::share;
 pub use crate::replica::supervision::Supervision;
 pub use crate::replica::writes::open_batch::PAUSE;
 pub use crate::replica::writes::portion::PORTION_BYTES_MAX;

@@ -3,7 +3,7 @@
 //! The groups of a host use the same memory and the same disk. If each used the configured limits for itself, or all
 //! wrote a snapshot at once, the needs of the host would grow with the number of groups. So the event loop calls
 //! [`Scheduler::tick`] once per tick, and [`Scheduler::poll`] for each replica, which gives it its part. A *budget* is
-//! a configured limit of bytes that is divided in this way. `replica/shares.rs` is the replica's side.
+//! a configured limit of bytes that is divided in this way. `replica/hosting.rs` is the replica's side.
 
 use super::permits::Permits;
 use crate::node::status::SnapshotProgress;
@@ -57,14 +57,13 @@ impl Scheduler {
     /// Updates the permits and shares of a replica. Call it before each of its ticks.
     pub fn poll<S: Storage, T: Transport, M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<S, T, M>) {
         // The divisor uses the previous count of heavy groups, so it also needs the previous state of this group.
-        replica.share_budgets(self.groups, self.write_divisor(replica.shares.was_heavy));
-        replica.shares.was_heavy = replica.is_heavy(self.groups);
-        if replica.shares.was_heavy {
+        replica.share_budgets(self.groups, self.write_divisor(replica.hosting.was_heavy()));
+        if replica.hosting.weigh(replica.waiting_bytes(), self.groups) {
             self.this_tick.heavy = self.this_tick.heavy.saturating_add(1);
         }
 
         // This delays the replica's *seal*: the extra sync that records where its log ends.
-        replica.shares.is_disk_busy = self.previous_tick.writing > 1;
+        replica.hosting.set_disk_busy(self.previous_tick.writing > 1);
         if replica.is_writing() {
             self.this_tick.writing = self.this_tick.writing.saturating_add(1);
         }

@@ -1,6 +1,7 @@
 //! The requests that wait for a reply: their deadlines, and the sharing and repeating of reads.
 //!
-//! The other modules know a request by its *slot* in this file's table, and reply to that exactly once. So a request
+//! This part owns the callers' ids and deadlines, and promises each request exactly one reply. The other parts know a
+//! request by its *slot* in this file's table, and reply to that exactly once. So a request
 //! can end at its deadline while its slot waits for the real outcome, and many reads can share one slot.
 //!
 //! A request has no timer. Instead, each tick looks for those that are overdue.
@@ -12,16 +13,26 @@ use core::time::Duration;
 
 use slab::Slab;
 
-use super::Replica;
-use super::request::{Deadline, Operation, Outcome, Reply, RequestId};
-use crate::traits::state_machine::StateMachine;
+use super::request::{Deadline, Outcome, Reply, RequestId};
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::LogIndex;
 use crate::types::error::Refusal;
-use crate::types::founding::InitRefusal;
-use crate::types::message::cluster_request::ClusterRequest;
+use crate::types::event::Event;
 use crate::types::quorum::Configuration;
+
+/// The clients that a replica can't see in its requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Clients {
+    /// Whether some wait for changes of this server's state, so that each commit must be [announced](crate::Event::SetWatched)
+    /// and applied at once. That's assumed until the first report.
+    pub are_watching: bool,
+    /// Whether some writes wait until the replica [has room](crate::Replica::has_room).
+    pub have_queued_writes: bool,
+    /// Whether some connections have yet to complete their calls during a stop.
+    pub are_connected: bool,
+}
 
 /// The requests that have no reply yet.
 #[derive(Debug, Default)]
@@ -34,19 +45,21 @@ pub(super) struct Callers {
     /// The requests whose condition each tick checks.
     waiting: Vec<(Caller, Condition)>,
     /// The replies with the callers' own ids.
-    pub(super) answers: VecDeque<Reply>,
+    answers: VecDeque<Reply>,
     /// When a write was last applied, or a large one was on its way. Reads do not count, because they also succeed while
     /// no write can. `None` until the first tick.
     last_progress: Option<Duration>,
+    clients: Clients,
 }
 
+/// The sender of one request.
 #[derive(Clone, Copy, Debug)]
-struct Caller {
-    id: RequestId,
-    deadline: Deadline,
+pub(super) struct Caller {
+    pub(super) id: RequestId,
+    pub(super) deadline: Deadline,
 }
 
-/// The receiver of one reply from another module.
+/// The receiver of one reply from another part.
 #[derive(Debug)]
 enum Slot {
     Write(Caller),
@@ -59,7 +72,7 @@ enum Slot {
 
 /// The event for which a request waits.
 #[derive(Debug)]
-enum Condition {
+pub(super) enum Condition {
     /// A durable snapshot covers this entry.
     Snapshot(LogIndex),
     /// These members, or else the listed ones, have reported that they can found a cluster.
@@ -68,7 +81,62 @@ enum Condition {
     Founded,
 }
 
+/// Selects the requests that end now.
+pub(super) struct Expiry<'a> {
+    uptime: Duration,
+    time_without_progress: Duration,
+    has_leader: bool,
+    is_cancelled: &'a dyn Fn(RequestId) -> bool,
+}
+
+impl Expiry<'_> {
+    fn is_over(&self, caller: &Caller) -> bool {
+        caller.deadline.has_passed(self.uptime, self.time_without_progress, self.has_leader)
+            || (self.is_cancelled)(caller.id)
+    }
+}
+
 impl Callers {
+    /// Assumes that clients are watching, until the first report.
+    pub(super) fn new() -> Self {
+        Self { clients: Clients { are_watching: true, ..Clients::default() }, ..Self::default() }
+    }
+
+    pub(super) const fn clients(&self) -> Clients {
+        self.clients
+    }
+
+    pub(super) fn set_clients(&mut self, clients: Clients, effects: &mut Effects) {
+        if clients.are_watching != self.clients.are_watching {
+            effects.tell_node(Event::SetWatched(clients.are_watching));
+        }
+        self.clients = clients;
+    }
+
+    /// Returns the slot for a write.
+    pub(super) fn add_write(&mut self, caller: Caller) -> RequestId {
+        self.insert(Slot::Write(caller))
+    }
+
+    /// Returns the slot for a change, a dry run or a stop check. One that the server makes by itself has no caller.
+    pub(super) fn add_operation(&mut self, caller: Option<Caller>) -> RequestId {
+        self.insert(caller.map_or(Slot::Gone, Slot::Operator))
+    }
+
+    pub(super) fn add_read(&mut self, caller: Caller) {
+        self.unconfirmed.push(caller);
+    }
+
+    /// Keeps a request until the next tick checks its condition again.
+    pub(super) fn add_waiting(&mut self, caller: Caller, condition: Condition) {
+        self.waiting.push((caller, condition));
+    }
+
+    /// Ends a request that has no slot.
+    pub(super) fn end(&mut self, caller: Caller, outcome: Outcome) {
+        self.answers.push_back(caller.reply(outcome));
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.slots.is_empty() && self.unconfirmed.is_empty() && self.refused.is_empty() && self.waiting.is_empty()
     }
@@ -94,85 +162,58 @@ impl Caller {
     }
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether a request with this deadline would end now. Use it for the writes that wait for [room](Self::has_room).
-    #[must_use]
-    pub fn is_overdue(&self, deadline: Deadline) -> bool {
-        deadline.has_passed(self.clocks.uptime(), self.time_without_progress(), self.node.leader().is_some())
+impl Callers {
+    /// Whether a request with this deadline would end now.
+    pub(super) fn is_overdue(&self, node: &Node<impl Storage>, deadline: Deadline, uptime: Duration) -> bool {
+        deadline.has_passed(uptime, self.time_without_progress(uptime), node.leader().is_some())
     }
 
-    pub(super) fn begin_request(&mut self, id: RequestId, deadline: Deadline, operation: Operation<'_>) {
-        let caller = Caller { id, deadline };
-        match operation {
-            Operation::Write { command, term } => {
-                let slot = self.callers.insert(Slot::Write(caller));
-                self.submit(slot, command, (self.machine.facts().check_command)(command).ok(), term);
-            }
-            Operation::CheckedWrite { command, term, needs } => {
-                let slot = self.callers.insert(Slot::Write(caller));
-                self.submit(slot, command, needs, term);
-            }
-            Operation::Read => self.callers.unconfirmed.push(caller),
-            Operation::Change(change) => self.for_operator(Slot::Operator(caller), change, Self::request),
-            Operation::DryRun(version) => self.for_operator(Slot::Operator(caller), version, Self::dry_run),
-            Operation::CheckStoppable(id) => self.for_operator(Slot::Operator(caller), id, Self::check_stoppable),
-            Operation::Snapshot => self.wait_for(caller, Condition::Snapshot(self.node.last_applied())),
-            Operation::Init(members) => self.wait_for(caller, Condition::Reports(members)),
-            Operation::AwaitFounding => self.wait_for(caller, Condition::Founded),
+    /// Returns one slot for all reads that have arrived since the last call, which share a confirmation.
+    pub(super) fn take_reads(&mut self) -> Option<RequestId> {
+        if self.unconfirmed.is_empty() {
+            return None;
         }
+        let reads = take(&mut self.unconfirmed);
+        Some(self.insert(Slot::Reads(reads)))
     }
 
-    /// Makes a request that no caller waits for.
-    pub(super) fn request_unattended(&mut self, change: ClusterRequest) {
-        self.for_operator(Slot::Gone, change, Self::request);
-    }
-
-    /// Begins one confirmation for all reads that have arrived since the last poll.
-    pub(super) fn confirm_reads(&mut self) {
-        if !self.callers.unconfirmed.is_empty() {
-            let reads = take(&mut self.callers.unconfirmed);
-            let slot = self.callers.insert(Slot::Reads(reads));
-            self.read(slot);
-        }
-    }
-
-    /// Repeats the refused reads, checks the conditions, and ends the overdue requests.
-    pub(super) fn tick_callers(&mut self) {
+    /// Repeats the refused reads, and returns the requests whose conditions must be checked.
+    pub(super) fn tick(&mut self, node: &Node<impl Storage>, uptime: Duration) -> Vec<(Caller, Condition)> {
         // A large entry on its way is progress, although no write completes.
-        if self.callers.last_progress.is_none() || self.node.is_transferring() {
-            self.record_progress();
+        if self.last_progress.is_none() || node.is_transferring() {
+            self.record_progress(uptime);
         }
-        self.callers.unconfirmed.append(&mut self.callers.refused);
-        for (caller, condition) in take(&mut self.callers.waiting) {
-            self.wait_for(caller, condition);
-        }
-        self.expire_requests(&|_| false);
+        self.unconfirmed.append(&mut self.refused);
+        take(&mut self.waiting)
     }
 
-    /// Ends the requests that are overdue or cancelled. Each is refused if it can no longer take effect.
-    pub(super) fn expire_requests(&mut self, is_cancelled: &dyn Fn(RequestId) -> bool) {
-        if self.callers.is_empty() {
-            return;
-        }
-        let (now, stalled, has_leader) =
-            (self.clocks.uptime(), self.time_without_progress(), self.node.leader().is_some());
-        let is_over = |caller: &Caller| caller.deadline.has_passed(now, stalled, has_leader) || is_cancelled(caller.id);
+    /// Selects the requests that are overdue or cancelled.
+    pub(super) fn expiry<'a>(
+        &self,
+        node: &Node<impl Storage>,
+        is_cancelled: &'a dyn Fn(RequestId) -> bool,
+        uptime: Duration,
+    ) -> Expiry<'a> {
+        let time_without_progress = self.time_without_progress(uptime);
+        Expiry { uptime, time_without_progress, has_leader: node.leader().is_some(), is_cancelled }
+    }
 
-        // The modules know how far a write or a change has got.
-        let over = self.callers.slots.iter().filter_map(|(number, slot)| match slot {
-            Slot::Write(caller) | Slot::Operator(caller) if is_over(caller) => Some(RequestId(number as u64)),
+    /// Returns the slots of the selected writes and operations, in order. Only their parts know how far they have got.
+    pub(super) fn expired_slots(&self, expiry: &Expiry<'_>) -> Vec<RequestId> {
+        let over = self.slots.iter().filter_map(|(number, slot)| match slot {
+            Slot::Write(caller) | Slot::Operator(caller) if expiry.is_over(caller) => Some(RequestId(number as u64)),
             _ => None,
         });
-        let over: Vec<RequestId> = over.collect();
-        if !over.is_empty() {
-            let is_selected = |slot: RequestId| over.binary_search(&slot).is_ok();
-            self.members.cancel(is_selected, &self.migration(), &mut self.effects);
-            self.end_dry_runs(is_selected);
-            self.writes.cancel(is_selected, &mut self.effects);
-        }
-        self.answer_all();
+        over.collect()
+    }
 
-        let Callers { slots, unconfirmed, refused, waiting, answers, .. } = &mut self.callers;
+    /// Ends the selected requests, after their parts have had the chance to. Each is refused if it can no longer take
+    /// effect.
+    pub(super) fn expire(&mut self, expiry: &Expiry<'_>, effects: &mut Effects) {
+        self.answer_all(expiry.uptime, effects);
+
+        let is_over = |caller: &Caller| expiry.is_over(caller);
+        let Self { slots, unconfirmed, refused, waiting, answers, .. } = self;
         let cancelled = |caller: Caller| caller.reply(Outcome::Refused(Refusal::Cancelled));
         for (_, slot) in slots {
             match slot {
@@ -189,8 +230,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             answers.extend(reads.extract_if(.., |read| is_over(read)).map(cancelled));
         }
         let has_ended = |(caller, condition): &mut (Caller, Condition)| match condition {
-            // At its deadline, `wait_for` names the server that is in the way.
-            Condition::Reports(_) => is_cancelled(caller.id),
+            // At its deadline, the router names the server that is in the way.
+            Condition::Reports(_) => (expiry.is_cancelled)(caller.id),
             Condition::Snapshot(_) | Condition::Founded => is_over(caller),
         };
         answers.extend(waiting.extract_if(.., has_ended).map(|waiting| match waiting {
@@ -200,57 +241,78 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }));
     }
 
-    /// Ends all requests, because this server stops.
-    pub(super) fn end_all_requests(&mut self) {
-        self.callers.fail_snapshots(&Outcome::Refused(Refusal::Cancelled));
-        self.answer_all();
-        let answered = self.callers.answers.len();
-        self.expire_requests(&|_| true);
+    /// Begins to end all requests, because this server stops. Returns the number of replies that are final.
+    pub(super) fn begin_abort(&mut self, uptime: Duration, effects: &mut Effects) -> usize {
+        self.fail_snapshots(&Outcome::Refused(Refusal::Cancelled));
+        self.answer_all(uptime, effects);
+        self.answers.len()
+    }
+
+    /// Ends the remaining requests, after all have been cancelled. `answered` is the result of `begin_abort`.
+    pub(super) fn finish_abort(&mut self, answered: usize) {
         // An obstacle isn't final yet, because the change may continue with another leader.
-        for Reply { outcome, .. } in self.callers.answers.iter_mut().skip(answered) {
+        for Reply { outcome, .. } in self.answers.iter_mut().skip(answered) {
             if matches!(outcome, Outcome::Blocked(_)) {
                 *outcome = Outcome::Unknown;
             }
         }
         // A stop check can't be cancelled.
-        for (_, slot) in &mut self.callers.slots {
+        for (_, slot) in &mut self.slots {
             if let Slot::Operator(caller) = replace(slot, Slot::Gone) {
-                self.callers.answers.push_back(caller.reply(Outcome::Unknown));
+                self.answers.push_back(caller.reply(Outcome::Unknown));
             }
         }
     }
 
     /// Returns the next reply for a caller.
-    pub(super) fn next_answer(&mut self) -> Option<Reply> {
-        while self.callers.answers.is_empty() {
-            let reply = self.effects.replies.pop_front()?;
-            self.answer(reply);
+    pub(super) fn next_answer(&mut self, uptime: Duration, effects: &mut Effects) -> Option<Reply> {
+        while self.answers.is_empty() {
+            let reply = effects.replies.pop_front()?;
+            self.answer(reply, uptime);
         }
-        self.callers.answers.pop_front()
+        self.answers.pop_front()
     }
 
-    pub(super) const fn record_progress(&mut self) {
-        self.callers.last_progress = Some(self.clocks.uptime());
+    /// Turns the confirmations that the callers have not taken yet into refusals. Call it when the state may be wrong: a
+    /// caller reads the state only after it has taken the reply.
+    pub(super) fn revoke_reads(&mut self, refusal: Refusal, effects: &mut Effects) {
+        for reply in effects.replies.iter_mut().chain(&mut self.answers) {
+            if matches!(reply.outcome, Outcome::Readable { .. }) {
+                reply.outcome = Outcome::Refused(refusal);
+            }
+        }
     }
 
-    pub(super) fn time_without_progress(&self) -> Duration {
-        self.clocks.uptime().saturating_sub(self.callers.last_progress.unwrap_or(self.clocks.uptime()))
+    /// Withdraws the results of writes in the same way. Their commands are committed, so they cannot be refused.
+    pub(super) fn revoke_writes(&mut self, effects: &mut Effects) {
+        for reply in effects.replies.iter_mut().chain(&mut self.answers) {
+            if matches!(reply.outcome, Outcome::Applied { .. }) {
+                reply.outcome = Outcome::Unknown;
+            }
+        }
     }
 
-    fn answer_all(&mut self) {
-        while let Some(reply) = self.effects.replies.pop_front() {
-            self.answer(reply);
+    pub(super) const fn record_progress(&mut self, uptime: Duration) {
+        self.last_progress = Some(uptime);
+    }
+
+    pub(super) fn time_without_progress(&self, uptime: Duration) -> Duration {
+        uptime.saturating_sub(self.last_progress.unwrap_or(uptime))
+    }
+
+    fn answer_all(&mut self, uptime: Duration, effects: &mut Effects) {
+        while let Some(reply) = effects.replies.pop_front() {
+            self.answer(reply, uptime);
         }
     }
 
     /// Frees the slot of a reply, and passes the outcome to its callers.
-    fn answer(&mut self, Reply { request: slot, outcome }: Reply) {
+    fn answer(&mut self, Reply { request: slot, outcome }: Reply, uptime: Duration) {
         if matches!(outcome, Outcome::Applied { .. } | Outcome::ReplyLost) {
-            self.record_progress();
+            self.record_progress(uptime);
         }
-        let callers = &mut self.callers;
-        match usize::try_from(slot.0).ok().and_then(|number| callers.slots.try_remove(number)) {
-            Some(Slot::Write(caller) | Slot::Operator(caller)) => callers.answers.push_back(caller.reply(outcome)),
+        match usize::try_from(slot.0).ok().and_then(|number| self.slots.try_remove(number)) {
+            Some(Slot::Write(caller) | Slot::Operator(caller)) => self.answers.push_back(caller.reply(outcome)),
             Some(Slot::Reads(reads)) => {
                 // A read can be repeated without harm, so it outlasts a change of the leader.
                 let is_final = matches!(
@@ -260,58 +322,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 );
                 for read in reads {
                     if is_final || read.deadline.needs_leader {
-                        callers.answers.push_back(read.reply(outcome.clone()));
+                        self.answers.push_back(read.reply(outcome.clone()));
                     } else {
-                        callers.refused.push(read);
+                        self.refused.push(read);
                     }
                 }
             }
             Some(Slot::Gone) | None => {}
-        }
-    }
-
-    fn for_operator<A>(&mut self, slot: Slot, argument: A, begin: fn(&mut Self, RequestId, A)) {
-        self.activity.record();
-        let slot = self.callers.insert(slot);
-        begin(self, slot, argument);
-    }
-
-    /// Replies to the caller if its condition holds, and otherwise keeps it for the next tick.
-    fn wait_for(&mut self, caller: Caller, condition: Condition) {
-        self.activity.record();
-        let outcome = match &condition {
-            Condition::Snapshot(index)
-                if *index <= self.node.log().snapshot_index()
-                    && self.snapshots.is_snapshot_durable(&self.node, self.stepper.durable()) =>
-            {
-                Some(Outcome::Done)
-            }
-            Condition::Snapshot(_) if self.node.is_halted() => Some(Outcome::Refused(Refusal::Halted)),
-            Condition::Snapshot(index) => {
-                // A snapshot that was already in progress may lack the entry, so another one follows it.
-                let needs_snapshot = *index > self.node.log().snapshot_index() && !self.snapshots.is_creating();
-                // The caller must be waiting by the time that the snapshot fails.
-                self.callers.waiting.push((caller, condition));
-                if needs_snapshot {
-                    self.create_snapshot();
-                }
-                return;
-            }
-            Condition::Reports(members) => match self.init(members.as_ref()) {
-                Ok(()) => Some(Outcome::Done),
-                // A server may just have been restarted with the right initial state, and not have reported it yet.
-                Err(InitRefusal::Silent(_) | InitRefusal::OtherInitialState(_) | InitRefusal::Unsettled(_))
-                    if !self.is_overdue(caller.deadline) =>
-                {
-                    None
-                }
-                Err(refusal) => Some(Outcome::Unfounded(refusal)),
-            },
-            Condition::Founded => self.is_running_cluster().then_some(Outcome::Done),
-        };
-        match outcome {
-            Some(outcome) => self.callers.answers.push_back(caller.reply(outcome)),
-            None => self.callers.waiting.push((caller, condition)),
         }
     }
 }

@@ -1,8 +1,14 @@
-//! The inputs of a replica, and the clocks that come with each of them.
+//! The inputs of a replica, and the router's side of them: it passes each request and each finished task to its part.
 
+use alloc::boxed::Box;
 use core::time::Duration;
 
+use bytes::Bytes;
+
 use super::ClusterRequest;
+use super::callers::{Caller, Clients, Condition};
+use super::chunks::SnapshotRequest;
+use super::founding;
 use super::request::{Deadline, Operation, RequestId};
 use super::request::{Outcome, Reply};
 use super::stop::StopKind;
@@ -13,8 +19,11 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
 use crate::types::Term;
+use crate::types::error::{Refusal, StorageError};
 use crate::types::event::Event;
+use crate::types::founding::{InitRefusal, Proposal};
 use crate::types::message::Message;
+use crate::types::message::SnapshotChunk;
 
 /// The clocks of a server. Read them after the inputs have arrived, or timers and leases may be judged too early.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,18 +72,6 @@ pub enum Input<'a, M> {
     Stop(StopKind),
 }
 
-/// The clients that a replica can't see in its requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Clients {
-    /// Whether some wait for changes of this server's state, so that each commit must be [announced](Event::SetWatched)
-    /// and applied at once. That's assumed until the first report.
-    pub are_watching: bool,
-    /// Whether some writes wait until the replica [has room](Replica::has_room).
-    pub have_queued_writes: bool,
-    /// Whether some connections have yet to complete their calls during a stop.
-    pub are_connected: bool,
-}
-
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Handles an input. Call [`poll`](Self::poll) after all inputs that have arrived.
     #[inline]
@@ -90,75 +87,115 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::Receiving(peer) => self.handle(Event::Receiving(peer)),
             Input::Unreachable(peer) => self.unreachable(peer),
             Input::PeerCannotGreet => self.handle(Event::PeerCannotGreet),
-            Input::Request(id, deadline, operation) => self.begin_request(id, deadline, operation),
+            Input::Request(id, deadline, operation) => self.begin_request(Caller { id, deadline }, operation),
             Input::Cancel(is_cancelled) => self.expire_requests(is_cancelled),
             Input::Finished(Task::Decode(task)) => {
                 if let Some(message) = self.writes.finish_decoding(&self.node, task, &mut self.effects) {
                     self.handle_message(message);
                 }
             }
-            Input::Finished(Task::Machine(task)) => self.finish_task(task),
+            Input::Finished(Task::Machine(task)) => self.after_machine_task(task),
             Input::Finished(Task::Snapshot(task)) => self.snapshots.finish_task(task, &mut self.effects),
-            Input::Applying if self.machine.has_task_seen_tick() => self.record_progress(),
+            Input::Applying if self.machine.has_task_seen_tick() => self.callers.record_progress(now.uptime),
             Input::Applying => {}
-            Input::Clients(clients) => self.set_clients(clients),
+            Input::Clients(clients) => self.callers.set_clients(clients, &mut self.effects),
             // A server that stops must not ask for the leadership.
-            Input::Prefer(_) if self.stop.step.is_some() => {}
+            Input::Prefer(_) if self.stop.has_begun() => {}
             Input::Prefer(after_ticks) => self.members.prefer_as_leader(after_ticks),
             Input::Campaign => self.handle(Event::Campaign),
-            Input::Stop(kind) => self.begin_stop(kind),
+            Input::Stop(kind) => {
+                self.members.prefer_as_leader(None);
+                let step = self.stop.begin(kind, now.uptime);
+                self.after_stop_step(step);
+            }
         }
         self.settle();
-    }
-
-    /// Records the uptime. With leader leases, it also runs the ticks that are due.
-    pub(super) fn set_uptime(&mut self, uptime: Duration) {
-        for _ in 0..self.clocks.set_uptime(self.node.config(), uptime) {
-            self.tick();
-        }
     }
 
     fn unreachable(&mut self, peer: NodeId) {
         self.writes.on_unreachable(&self.node, peer);
-        self.activity.record();
+        self.hosting.record_activity();
         self.upgrades.forget_older_release(peer);
         self.handle(Event::Unreachable(peer));
     }
 
-    fn set_clients(&mut self, clients: Clients) {
-        if clients.are_watching != self.clients.are_watching {
-            self.handle(Event::SetWatched(clients.are_watching));
-        }
-        self.clients = clients;
+    /// Reports the promises that the caller has made for absent servers: see [`Event::StandIn`].
+    #[doc(hidden)]
+    pub fn stand_in(&mut self, proposal: Proposal) {
+        self.handle(Event::StandIn(Box::new(proposal)));
     }
 
-    /// Begins the confirmation of a read.
-    pub(super) fn read(&mut self, request: RequestId) {
-        // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. The node
-        // itself refuses the read of a halted server.
-        let refusal = self.machine.refusal(&self.node).filter(|_| !self.node.is_halted());
-        if let Some(refusal) = refusal.or_else(|| self.reads.begin(request, &mut self.effects).err()) {
-            self.end_read(Some(Reply { request, outcome: Outcome::Refused(refusal) }));
-        }
+    /// Begins a snapshot of the current state, which then compacts the log except for
+    /// [`Config::tail_bytes`](crate::Config::tail_bytes). [`poll`](Self::poll) writes its chunks, and a
+    /// [notice](super::Output::Notice) reports the result.
+    pub fn create_snapshot(&mut self) {
+        self.snapshots.create(&self.node, &self.machine_state(), self.machine.apply_state(), &mut self.effects);
         self.settle();
     }
 
-    pub(super) fn request(&mut self, request: RequestId, change: ClusterRequest) {
-        self.members.request(&self.node, request, change, &self.migration(), &mut self.effects);
+    /// Returns a chunk of the installed snapshot, for a backup; `None` if there is no snapshot. Compaction waits while
+    /// a backup makes progress.
+    ///
+    /// If the state is in a database, this may first begin a snapshot. Until that is installed, the chunk is empty and
+    /// not `done`: ask again later.
+    ///
+    /// # Errors
+    /// The storage cannot be read, the snapshot is shorter than `offset`, or it cannot be written.
+    pub fn snapshot_chunk(&mut self, offset: u64, max_bytes: usize) -> Result<Option<SnapshotChunk>, StorageError> {
+        let chunk = self.snapshots.installed_chunk(&self.node, offset, max_bytes, self.stepper.durable())?;
+        // The request may have made a snapshot due.
+        if chunk.as_ref().is_some_and(|chunk| chunk.data.is_empty() && !chunk.done) {
+            self.run();
+        }
+        Ok(chunk)
     }
 
-    pub(super) fn check_stoppable(&mut self, request: RequestId, server: NodeId) {
-        self.members.check_stoppable(&self.node, request, server, &mut self.effects);
+    /// Whether a request should be served now. Otherwise let its task wait, and ask again after the next
+    /// [`poll`](Self::poll). This limits the memory of a snapshot, and the delay that it causes for clients.
+    #[must_use]
+    pub fn is_ready_for(&self, request: &SnapshotRequest) -> bool {
+        self.snapshots.is_ready_for(&self.node, request, &self.machine_state())
+    }
+
+    /// Serves the request of a [`SnapshotTask`] or a [`MachineTask`](crate::replica::MachineTask), whether the replica
+    /// [is ready](Self::is_ready_for) or not. Call [`poll`](Self::poll) afterwards.
+    ///
+    /// # Errors
+    /// The snapshot was cancelled, or the storage cannot be read. The task handles the error.
+    pub fn serve(&mut self, request: SnapshotRequest) -> Result<Bytes, StorageError> {
+        self.snapshots.serve(&self.node, request)
+    }
+}
+
+// The requests.
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    fn begin_request(&mut self, caller: Caller, operation: Operation<'_>) {
+        match operation {
+            Operation::Write { command, term } => {
+                self.submit(caller, command, (self.machine.facts().check_command)(command).ok(), term);
+            }
+            Operation::CheckedWrite { command, term, needs } => self.submit(caller, command, needs, term),
+            Operation::Read => self.callers.add_read(caller),
+            Operation::Change(change) => self.request_change(Some(caller), change),
+            Operation::DryRun(version) => {
+                let slot = self.add_operation(Some(caller));
+                if self.machine.begin_dry_run(&self.node, slot, version, &mut self.effects) {
+                    self.read(slot);
+                }
+            }
+            Operation::CheckStoppable(server) => {
+                let slot = self.add_operation(Some(caller));
+                self.members.check_stoppable(&self.node, slot, server, &mut self.effects);
+            }
+            Operation::Snapshot => self.wait_for(caller, Condition::Snapshot(self.node.last_applied())),
+            Operation::Init(members) => self.wait_for(caller, Condition::Reports(members)),
+            Operation::AwaitFounding => self.wait_for(caller, Condition::Founded),
+        }
     }
 
     /// Queues a command. `needs` is the result of [`check_command`](StateMachine::check_command).
-    pub(super) fn submit(
-        &mut self,
-        request: RequestId,
-        command: &[u8],
-        needs: Option<CommandNeeds>,
-        term: Option<Term>,
-    ) {
+    fn submit(&mut self, caller: Caller, command: &[u8], needs: Option<CommandNeeds>, term: Option<Term>) {
+        let request = self.callers.add_write(caller);
         let state = self.target_state();
         let queued = self
             .writes
@@ -182,9 +219,81 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    pub(super) fn dry_run(&mut self, request: RequestId, version: u32) {
-        if self.machine.begin_dry_run(&self.node, request, version, &mut self.effects) {
-            self.read(request);
+    /// Begins the confirmation of a read.
+    pub(super) fn read(&mut self, request: RequestId) {
+        // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. The node
+        // itself refuses the read of a halted server.
+        let refusal = self.machine.refusal(&self.node).filter(|_| !self.node.is_halted());
+        if let Some(refusal) = refusal.or_else(|| self.reads.begin(request, &mut self.effects).err()) {
+            self.end_read(Some(Reply { request, outcome: Outcome::Refused(refusal) }));
         }
+        self.settle();
+    }
+
+    /// Begins a change of the members, the leader or the version.
+    pub(super) fn request_change(&mut self, caller: Option<Caller>, change: ClusterRequest) {
+        let slot = self.add_operation(caller);
+        self.members.request(&self.node, slot, change, &self.migration(), &mut self.effects);
+    }
+
+    fn add_operation(&mut self, caller: Option<Caller>) -> RequestId {
+        self.hosting.record_activity();
+        self.callers.add_operation(caller)
+    }
+
+    /// Replies to the caller if its condition holds, and otherwise keeps it for the next tick.
+    pub(super) fn wait_for(&mut self, caller: Caller, condition: Condition) {
+        self.hosting.record_activity();
+        let outcome = match &condition {
+            Condition::Snapshot(index)
+                if *index <= self.node.log().snapshot_index()
+                    && self.snapshots.is_snapshot_durable(&self.node, self.stepper.durable()) =>
+            {
+                Some(Outcome::Done)
+            }
+            Condition::Snapshot(_) if self.node.is_halted() => Some(Outcome::Refused(Refusal::Halted)),
+            Condition::Snapshot(index) => {
+                // A snapshot that was already in progress may lack the entry, so another one follows it.
+                let needs_snapshot = *index > self.node.log().snapshot_index() && !self.snapshots.is_creating();
+                // The caller must be waiting by the time that the snapshot fails.
+                self.callers.add_waiting(caller, condition);
+                if needs_snapshot {
+                    self.create_snapshot();
+                }
+                return;
+            }
+            Condition::Reports(members) => match founding::init(&self.node, members.as_ref(), &mut self.effects) {
+                Ok(()) => Some(Outcome::Done),
+                // A server may just have been restarted with the right initial state, and not have reported it yet.
+                Err(InitRefusal::Silent(_) | InitRefusal::OtherInitialState(_) | InitRefusal::Unsettled(_))
+                    if !self.is_overdue(caller.deadline) =>
+                {
+                    None
+                }
+                Err(refusal) => Some(Outcome::Unfounded(refusal)),
+            },
+            Condition::Founded => founding::is_running_cluster(&self.node).then_some(Outcome::Done),
+        };
+        self.settle();
+        match outcome {
+            Some(outcome) => self.callers.end(caller, outcome),
+            None => self.callers.add_waiting(caller, condition),
+        }
+    }
+
+    /// Ends the requests that are overdue or cancelled.
+    pub(super) fn expire_requests(&mut self, is_cancelled: &dyn Fn(RequestId) -> bool) {
+        if self.callers.is_empty() {
+            return;
+        }
+        let expiry = self.callers.expiry(&self.node, is_cancelled, self.clocks.uptime());
+        let slots = self.callers.expired_slots(&expiry);
+        if !slots.is_empty() {
+            let is_selected = |slot: RequestId| slots.binary_search(&slot).is_ok();
+            self.members.cancel(is_selected, &self.migration(), &mut self.effects);
+            self.end_dry_runs(is_selected);
+            self.writes.cancel(is_selected, &mut self.effects);
+        }
+        self.callers.expire(&expiry, &mut self.effects);
     }
 }

@@ -20,7 +20,7 @@ use crate::types::{Incarnation, NodeId};
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Handles a message, or queues a task if it has commands to decode.
     pub(super) fn receive(&mut self, message: Message) {
-        self.activity.receive(&message);
+        self.hosting.record_message(&message);
         match bytes_to_decode(&message) {
             Some(bytes) => self.writes.queue_decoding(message, bytes),
             None => self.handle_message(message),

@@ -1,6 +1,8 @@
 //! Decides whether this server is ready: it has a leader, and has caught up. A rolling restart waits for that before it
 //! stops the next server, so a premature answer could cost the cluster its quorum (fault P7).
 //!
+//! This part owns the measurements for that, and changes nothing else.
+//!
 //! A follower cannot see in a heartbeat how far it is behind, because the commit index there is limited to the entries
 //! that it has acknowledged. So it measures that with *lag checks*. A lag check asks the leader for a read index, and
 //! ends when that entry is applied. The state then has everything that was committed when the lag check began. A leader
@@ -20,19 +22,36 @@
 
 use core::time::Duration;
 
-use super::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::node::Node;
+use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
 use crate::types::LogIndex;
 use crate::types::action::RoleName;
 use crate::types::event::Event;
 use crate::types::notice::Notice;
 use crate::types::readiness::Readiness;
 
+/// The measurements from which the readiness follows.
+#[derive(Debug, Default)]
+pub(super) struct ReadinessMonitor {
+    lag: LagMonitor,
+    write_monitor: WriteMonitor,
+}
+
+/// What may keep the state machine from serving clients, however current it is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hindrances {
+    /// Whether it waits for an operator after a panic.
+    pub(super) is_blocked: bool,
+    /// Whether the servers' states differ.
+    pub(super) is_disputed: bool,
+    /// Whether it waits until the servers have compared their states.
+    pub(super) awaits_comparison: bool,
+}
+
 /// Measures how far the state of this server is behind the cluster.
 #[derive(Debug, Default)]
-pub(super) struct LagMonitor {
+struct LagMonitor {
     /// The monotonic time at the last tick.
     ticked_at: Duration,
     /// The lag check in progress.
@@ -44,7 +63,7 @@ pub(super) struct LagMonitor {
 
 /// Detects a write stall. It counts ticks, so the time in which the process was paused or overloaded does not count.
 #[derive(Debug, Default)]
-pub(super) struct WriteMonitor {
+struct WriteMonitor {
     /// The commit index at the last tick.
     commit_index: LogIndex,
     /// The ticks for which this leader has waited to commit the entry after that.
@@ -79,42 +98,36 @@ struct Span {
     election_timeouts: u64,
 }
 
-impl LagMonitor {
-    /// Discards all measurements, so that the server must catch up again.
+impl ReadinessMonitor {
+    /// Discards all measurements of the lag, so that the server must catch up again.
     pub(super) const fn reset(&mut self) {
-        self.check = None;
-        self.current_at = None;
+        self.lag.check = None;
+        self.lag.current_at = None;
     }
-}
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Whether this server has a leader, has caught up, and takes part in writes. Unlike [`status`](Self::status), this
-    /// allocates nothing.
-    #[must_use]
-    pub fn readiness(&self) -> Readiness {
-        match (self.read_readiness(), self.write_monitor.stall) {
+    /// Whether this server has a leader, has caught up, and takes part in writes. `awaits_vote` is whether it was a voter, and its
+    /// rejoin has not ended.
+    pub(super) fn readiness(&self, node: &Node<impl Storage>, state: Hindrances, awaits_vote: bool) -> Readiness {
+        match (self.read_readiness(node, state), self.write_monitor.stall) {
             (failure @ (Readiness::Halted | Readiness::StatesDiffer), _) => failure,
             // A disk that hangs also makes its server fall behind, or step down. Report the cause.
             (_, Some(stall)) => stall,
-            (Readiness::Ready | Readiness::CatchingUp, None) if self.members.awaits_former_vote(&self.node) => {
-                Readiness::Rejoining
-            }
+            (Readiness::Ready | Readiness::CatchingUp, None) if awaits_vote => Readiness::Rejoining,
             (readiness, None) => readiness,
         }
     }
 
     /// Whether this server has a leader and has caught up.
-    pub(super) fn read_readiness(&self) -> Readiness {
+    pub(super) fn read_readiness(&self, node: &Node<impl Storage>, state: Hindrances) -> Readiness {
         // A server that waits for an operator after a panic serves no client, so it is reported like a halted one.
-        if self.machine.blocked_at(&self.node).is_some() {
+        if state.is_blocked {
             Readiness::Halted
-        } else if self.machine.dispute().is_some() && !self.node.is_halted() {
+        } else if state.is_disputed && !node.is_halted() {
             Readiness::StatesDiffer
-        } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.machine.awaits_digest_entry(&self.node)
-        {
+        } else if self.may_be_ready(node) && self.lag.current_at.is_some() && !state.awaits_comparison {
             Readiness::Ready
         } else {
-            self.node.unmeasured_readiness()
+            node.unmeasured_readiness()
         }
     }
 
@@ -123,54 +136,54 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Decides whether this server has a write stall, and reports each change.
-    pub(super) fn tick_write_stall(&mut self) {
+    pub(super) fn tick_write_stall(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
         // A halted server has reported the real cause.
-        if self.node.is_halted() {
+        if node.is_halted() {
             return;
         }
-        let commit_index = self.node.commit_index();
-        let awaits_commit = self.node.role() == RoleName::Leader && self.node.log().last().index > commit_index;
+        let commit_index = node.commit_index();
+        let awaits_commit = node.role() == RoleName::Leader && node.log().last().index > commit_index;
         let monitor = &mut self.write_monitor;
         if !awaits_commit || monitor.commit_index != commit_index {
             monitor.commit_index = commit_index;
             monitor.uncommitted_ticks = 0;
-        } else if !self.node.is_transferring() {
+        } else if !node.is_transferring() {
             // A large entry on a narrow link only suspends the count. It must not restart it, because the leader also
             // repeats such an entry to a follower whose disk hangs.
             monitor.uncommitted_ticks = monitor.uncommitted_ticks.saturating_add(1);
         }
 
-        let stall = if self.is_write_stall(self.node.disk().stalled_ticks()) {
+        let stall = if self.is_write_stall(node, node.disk().stalled_ticks()) {
             Some(Readiness::DiskStalled)
-        } else if self.is_write_stall(self.write_monitor.uncommitted_ticks) {
+        } else if self.is_write_stall(node, self.write_monitor.uncommitted_ticks) {
             Some(Readiness::CommitStalled)
         } else {
             None
         };
         if self.write_monitor.stall != stall {
             self.write_monitor.stall = stall;
-            self.effects.notice(stall.map_or(Notice::WriteStallEnded, Notice::WriteStall));
+            effects.notice(stall.map_or(Notice::WriteStallEnded, Notice::WriteStall));
         }
     }
 
     /// Begins, continues or ends a lag check, and decides whether this server has caught up.
-    pub(super) fn tick_readiness(&mut self) {
+    pub(super) fn tick_lag(&mut self, node: &Node<impl Storage>, time: Duration, effects: &mut Effects) {
         // A process that was paused has missed its ticks, so only the clock shows how old its state is.
-        let pause = self.clocks.monotonic().saturating_sub(self.lag.ticked_at);
-        self.lag.ticked_at = self.clocks.monotonic();
-        if !self.may_be_ready() || pause > LAG_MAX.time {
-            return self.lag.reset();
+        let pause = time.saturating_sub(self.lag.ticked_at);
+        self.lag.ticked_at = time;
+        if !self.may_be_ready(node) || pause > LAG_MAX.time {
+            return self.reset();
         }
-        let has_fallen_behind = self.lag.current_at.is_some_and(|at| self.has_passed(LAG_MAX, at));
+        let has_fallen_behind = self.lag.current_at.is_some_and(|at| self.has_passed(node, LAG_MAX, at, time));
         if has_fallen_behind {
             self.lag.current_at = None;
         }
 
-        let Some(mut check) = self.lag.check.or_else(|| self.begin_lag_check()) else { return };
+        let Some(mut check) = self.lag.check.or_else(|| self.begin_lag_check(node, time)) else { return };
         if check.target.is_none() {
-            check.target = self.find_target(check.sequence);
+            check.target = self.find_target(node, check.sequence, effects);
         }
-        let is_complete = check.target.is_some_and(|target| target <= self.node.last_applied());
+        let is_complete = check.target.is_some_and(|target| target <= node.last_applied());
         if !is_complete {
             self.lag.check = Some(check);
             return;
@@ -179,52 +192,52 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // Only a short lag check makes a server ready. To stay ready, any complete lag check is enough.
         self.lag.check = None;
         let was_ready = self.lag.current_at.is_some();
-        if was_ready || !self.has_passed(SHORT_LAG_CHECK, check.began) {
+        if was_ready || !self.has_passed(node, SHORT_LAG_CHECK, check.began, time) {
             self.lag.current_at = Some(check.began);
         }
     }
 
     /// Whether only its lag can keep this server from being ready: it is a member, has a leader, and is not receiving a
     /// snapshot.
-    fn may_be_ready(&self) -> bool {
-        self.node.unmeasured_readiness() == Readiness::CatchingUp && self.node.active_incoming_snapshot().is_none()
+    fn may_be_ready(&self, node: &Node<impl Storage>) -> bool {
+        node.unmeasured_readiness() == Readiness::CatchingUp && node.active_incoming_snapshot().is_none()
     }
 
     /// Returns a new lag check, or `None` if it is too early. A server that has caught up begins only one lag check per
     /// election timeout, because each costs a request to the leader.
-    fn begin_lag_check(&self) -> Option<LagCheck> {
-        let began = Moment { tick: self.node.now(), time: self.clocks.monotonic() };
-        if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.node.election_timeouts(1)) {
+    fn begin_lag_check(&self, node: &Node<impl Storage>, time: Duration) -> Option<LagCheck> {
+        let began = Moment { tick: node.now(), time };
+        if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < node.election_timeouts(1)) {
             return None;
         }
-        Some(LagCheck { began, sequence: self.node.forwarded_reads().sequence(), target: None })
+        Some(LagCheck { began, sequence: node.forwarded_reads().sequence(), target: None })
     }
 
     /// Returns an index that covers all entries that were committed when the lag check began, or `None` if that is not
     /// known yet. A follower then asks the leader for it.
-    fn find_target(&mut self, sequence: u64) -> Option<LogIndex> {
-        if self.node.role() == RoleName::Leader {
+    fn find_target(&self, node: &Node<impl Storage>, sequence: u64, effects: &mut Effects) -> Option<LogIndex> {
+        if node.role() == RoleName::Leader {
             // The commit index of a new leader may be too low until an entry of its own term is committed (§8).
-            return if self.node.has_committed_in_term() { Some(self.node.commit_index()) } else { None };
+            return if node.has_committed_in_term() { Some(node.commit_index()) } else { None };
         }
 
-        let index = self.node.forwarded_reads().index_after(sequence);
+        let index = node.forwarded_reads().index_after(sequence);
         if index.is_none() {
-            self.handle(Event::RequestReadIndex);
+            effects.tell_node(Event::RequestReadIndex);
         }
         index
     }
 
     /// Whether this number of ticks without progress is a write stall.
-    fn is_write_stall(&self, ticks: u32) -> bool {
-        u64::from(ticks) >= self.node.election_timeouts(WRITE_STALL.election_timeouts)
-            && self.node.config().tick.saturating_mul(ticks) >= WRITE_STALL.time
+    fn is_write_stall(&self, node: &Node<impl Storage>, ticks: u32) -> bool {
+        u64::from(ticks) >= node.election_timeouts(WRITE_STALL.election_timeouts)
+            && node.config().tick.saturating_mul(ticks) >= WRITE_STALL.time
     }
 
     /// Whether more than `span` has passed, both by the clock and in ticks.
-    fn has_passed(&self, span: Span, since: Moment) -> bool {
-        self.clocks.monotonic().saturating_sub(since.time) > span.time
-            && self.node.now().saturating_sub(since.tick) > self.node.election_timeouts(span.election_timeouts)
+    fn has_passed(&self, node: &Node<impl Storage>, span: Span, since: Moment, time: Duration) -> bool {
+        time.saturating_sub(since.time) > span.time
+            && node.now().saturating_sub(since.tick) > node.election_timeouts(span.election_timeouts)
     }
 }
 

@@ -5,8 +5,13 @@
 //! current step are performed.
 
 use super::Replica;
+use super::founding;
+use super::hosting::Budgets;
+use super::machine::schedule::TaskResult;
+use super::machine::task::MachineTask;
 use super::request::RequestId;
-use super::stepper::StepObserver;
+use super::stepper::{StepObserver, seal};
+use super::stop::StopStep;
 use super::writes::CATCH_UP_READ;
 use crate::replica::request::{Outcome, Reply};
 use crate::traits::state_machine::StateMachine;
@@ -68,7 +73,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         {
             // This must precede the step, while the node still has the description of the snapshot.
             if let Event::Restored(_) = event {
-                self.adopt_restored_snapshot();
+                self.after_restore();
             }
 
             let mut actions = self.stepper.step(&mut self.node, event);
@@ -84,7 +89,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Continues from the received snapshot that the state machine has just restored.
-    fn adopt_restored_snapshot(&mut self) {
+    fn after_restore(&mut self) {
         let Some(snapshot) = self.node.incoming_snapshot() else { return };
         self.machine.on_restored(&snapshot.meta);
         self.writes.on_restored(&snapshot.meta.apply_state.origins, &mut self.effects);
@@ -144,7 +149,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.members.on_membership_changed(&self.node, members);
                 self.clocks.on_membership_changed();
             }
-            Notice::ClusterFounded => self.on_founded(),
+            Notice::ClusterFounded => founding::on_founded(&self.node, &mut self.effects),
             Notice::SnapshotInstalled { .. } => self.snapshots.end(&self.node, false),
             Notice::SnapshotRefused(refusal) => {
                 self.snapshots.end(&self.node, true);
@@ -170,7 +175,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.transport.discard_data();
         }
         self.writes.on_leader_changed();
-        self.lag.reset();
+        self.readiness.reset();
         self.clocks.on_leader_changed();
         self.upgrades.on_leader_changed(&self.node, self.machine.apply_state(), &mut self.effects);
         self.machine.on_leader_changed(&self.node);
@@ -184,20 +189,55 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.writes.on_halted(&mut self.effects);
         self.release_held_reads();
         // This also covers the reads that were just released: the state of a halted server may be wrong.
-        self.revoke_reads(Refusal::Halted);
+        self.callers.revoke_reads(Refusal::Halted, &mut self.effects);
         self.members.on_halted(&self.migration(), &mut self.effects);
         self.end_dry_runs(|_| true);
         self.machine.cancel_backups();
         self.callers.fail_snapshots(&Outcome::Refused(Refusal::Halted));
     }
 
-    /// Withdraws the replies that the caller has not taken yet, because they come from a state that may be wrong.
-    pub(super) fn after_dispute(&mut self, refusal: Refusal) {
-        self.revoke_reads(refusal);
-        // The commands are committed, so they cannot be refused.
-        for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Applied { .. })) {
-            reply.outcome = Outcome::Unknown;
+    /// Takes back the state machine, and passes on the results of its work.
+    pub(super) fn after_machine_task(&mut self, task: MachineTask<M>) {
+        let TaskResult { work_bytes, flushed, frozen } = self.machine.finish_task(&self.node, task, &mut self.effects);
+        self.writes.on_applied();
+        if let Some(refusal) = self.machine.dispute() {
+            // The replies that the callers have not taken yet come from a state that may be wrong.
+            self.callers.revoke_reads(refusal, &mut self.effects);
+            self.callers.revoke_writes(&mut self.effects);
         }
+        self.snapshots.count_applied(work_bytes);
+        if let Some(placeholder) = flushed {
+            self.snapshots.on_flushed(placeholder);
+        }
+        if let Some((id, digest, state)) = frozen {
+            self.snapshots.on_frozen(id, digest, state);
+        }
+        self.run();
+    }
+
+    /// Does the work with which a step of the stop begins, if there is a new one.
+    pub(super) fn after_stop_step(&mut self, step: Option<StopStep>) {
+        match step {
+            None | Some(StopStep::Connections | StopStep::Requests | StopStep::Disk) => {}
+            Some(StopStep::Digest) => self.machine.request_digest_entry(&self.node, &mut self.effects),
+            Some(StopStep::Transfer) => self.effects.tell_node(Event::ResignLeadership),
+            Some(StopStep::Done) => {
+                seal(&mut self.node);
+                let answered = self.callers.begin_abort(self.clocks.uptime(), &mut self.effects);
+                self.expire_requests(&|_| true);
+                self.callers.finish_abort(answered);
+            }
+        }
+        self.settle();
+    }
+
+    /// Gives the parts their shares of the host's budgets: see [`Hosting::divide`](super::hosting::Hosting::divide).
+    pub(crate) fn share_budgets(&mut self, groups: usize, write_divisor: usize) {
+        let Some(shares) = self.hosting.divide(groups, write_divisor) else { return };
+        self.writes.set_queued_bytes(shares.max_queued_bytes);
+        self.snapshots.set_interval(shares.snapshot_every_bytes);
+        let Budgets { max_uncommitted_bytes, cache_bytes, tail_bytes, .. } = shares;
+        self.handle(Event::SetLimits { max_uncommitted_bytes, cache_bytes, tail_bytes });
     }
 
     /// Ends the selected dry runs, and their reads: a caller may use such an id again.
@@ -221,18 +261,5 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(reply) = reply {
             self.machine.on_read(&self.node, reply, &mut self.effects);
         }
-    }
-
-    /// Turns the confirmations that the caller has not taken yet into refusals. Call it when the state may be wrong:
-    /// the caller reads the state only after it has taken the reply.
-    pub(super) fn revoke_reads(&mut self, refusal: Refusal) {
-        for reply in self.untaken_replies().filter(|reply| matches!(reply.outcome, Outcome::Readable { .. })) {
-            reply.outcome = Outcome::Refused(refusal);
-        }
-    }
-
-    /// The replies that have not become outputs yet.
-    pub(crate) fn untaken_replies(&mut self) -> impl Iterator<Item = &mut Reply> {
-        self.effects.replies.iter_mut().chain(&mut self.callers.answers)
     }
 }

@@ -1,15 +1,13 @@
 //! Stops a server in order, so that it fails as few requests as possible and causes no election timeout.
 //!
-//! The replica keeps running during all steps, and each of them ends after some time without progress.
+//! This part owns the current step, and promises that each one ends, at the latest after some time without progress. The
+//! replica keeps running during all of them, and the router does the work with which a step begins.
 
 use core::time::Duration;
 
-use super::Replica;
 use super::request::STALL_MAX;
-use crate::traits::state_machine::StateMachine;
+use crate::node::Node;
 use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
-use crate::types::event::Event;
 
 /// The steps that a stop takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,75 +43,90 @@ pub enum StopStep {
 #[derive(Debug, Default)]
 pub(super) struct Stop {
     /// `None` until the stop begins.
-    pub(super) step: Option<StopStep>,
+    step: Option<StopStep>,
     /// That step, until it has become an output.
-    pub(super) unannounced: Option<StopStep>,
+    unannounced: Option<StopStep>,
     /// Whether no poll has checked yet if that step has ended.
-    pub(super) is_new: bool,
+    is_new: bool,
     /// The uptime at which it began.
     since: Duration,
     skips_digest: bool,
 }
 
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    pub(super) fn begin_stop(&mut self, kind: StopKind) {
-        if self.stop.step.is_none() {
-            self.members.prefer_as_leader(None);
-            self.stop.skips_digest = kind == StopKind::WithoutDigest;
-            self.begin_step(if kind == StopKind::Abort { StopStep::Transfer } else { StopStep::Connections });
-        }
+/// The work that a stop may have to wait for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenWork {
+    pub(super) has_connections: bool,
+    /// Whether reads or writes are waiting, inside the replica or in front of it.
+    pub(super) has_requests: bool,
+    /// The time since a write was last applied.
+    pub(super) time_without_progress: Duration,
+    pub(super) awaits_digest_entry: bool,
+    /// Whether a write to the disk or a task is in progress, or is due.
+    pub(super) is_busy: bool,
+}
+
+impl Stop {
+    pub(super) const fn has_begun(&self) -> bool {
+        self.step.is_some()
     }
 
-    /// Begins the next step if the current one has ended. The caller must have seen that one, so that it can react.
-    pub(super) fn continue_stop(&mut self) {
-        let Stop { step: Some(step), unannounced: None, since, skips_digest, .. } = self.stop else { return };
-        self.stop.is_new = false;
-        let waited = self.clocks.uptime().saturating_sub(since);
+    /// Whether a step has begun since the last poll, so that the next one must check at once whether it has ended.
+    pub(super) const fn needs_poll(&self) -> bool {
+        self.is_new
+    }
+
+    /// Returns the current step once.
+    pub(super) const fn take_unannounced(&mut self) -> Option<StopStep> {
+        self.unannounced.take()
+    }
+
+    /// Begins the first step and returns it, unless the stop has begun already.
+    pub(super) fn begin(&mut self, kind: StopKind, uptime: Duration) -> Option<StopStep> {
+        if self.has_begun() {
+            return None;
+        }
+        self.skips_digest = kind == StopKind::WithoutDigest;
+        Some(self.enter(if kind == StopKind::Abort { StopStep::Transfer } else { StopStep::Connections }, uptime))
+    }
+
+    /// Begins the next step and returns it, if the current one has ended. The caller must have seen that one, so that it
+    /// can react.
+    pub(super) fn advance(&mut self, node: &Node<impl Storage>, work: OpenWork, uptime: Duration) -> Option<StopStep> {
+        let Self { step: Some(step), unannounced: None, since, skips_digest, .. } = *self else { return None };
+        self.is_new = false;
+        let waited = uptime.saturating_sub(since);
         let (has_ended, next) = match step {
-            StopStep::Connections => (!self.clients.are_connected || waited > self.wait_max(), StopStep::Requests),
+            StopStep::Connections => (!work.has_connections || waited > wait_max(node), StopStep::Requests),
             StopStep::Requests => {
-                let is_complete = !self.clients.have_queued_writes && !self.callers.has_reads_or_writes();
                 // Each applied write extends the wait, so that a long backlog completes too.
-                let is_stalled = waited.min(self.time_without_progress()) > self.wait_max();
-                (is_complete || is_stalled, if skips_digest { StopStep::Transfer } else { StopStep::Digest })
+                let is_stalled = waited.min(work.time_without_progress) > wait_max(node);
+                (!work.has_requests || is_stalled, if skips_digest { StopStep::Transfer } else { StopStep::Digest })
             }
-            StopStep::Digest => {
-                (!self.machine.awaits_digest_entry(&self.node) || waited > STALL_MAX, StopStep::Transfer)
-            }
+            StopStep::Digest => (!work.awaits_digest_entry || waited > STALL_MAX, StopStep::Transfer),
             StopStep::Transfer => {
                 // The successor needs the whole log first, so the wait continues while large entries make progress.
-                let has_failed = waited > TRANSFER_MAX && !self.node.is_transferring();
-                (has_failed || self.node.status().transfer.is_none(), StopStep::Disk)
+                let has_failed = waited > TRANSFER_MAX && !node.is_transferring();
+                (has_failed || node.status().transfer.is_none(), StopStep::Disk)
             }
-            StopStep::Disk => (self.is_idle() || waited > DISK_MAX, StopStep::Done),
-            StopStep::Done => return,
+            StopStep::Disk => (!work.is_busy || waited > DISK_MAX, StopStep::Done),
+            StopStep::Done => return None,
         };
-        if has_ended {
-            self.begin_step(next);
-        }
+        has_ended.then(|| self.enter(next, uptime))
     }
 
-    fn begin_step(&mut self, step: StopStep) {
-        self.stop =
-            Stop { step: Some(step), unannounced: Some(step), is_new: true, since: self.clocks.uptime(), ..self.stop };
-        match step {
-            StopStep::Connections | StopStep::Requests | StopStep::Disk => {}
-            StopStep::Digest => self.machine.request_digest_entry(&self.node, &mut self.effects),
-            StopStep::Transfer => self.handle(Event::ResignLeadership),
-            StopStep::Done => {
-                super::stepper::seal(&mut self.node);
-                self.end_all_requests();
-            }
-        }
+    const fn enter(&mut self, step: StopStep, uptime: Duration) -> StopStep {
+        *self = Self { step: Some(step), unannounced: Some(step), is_new: true, since: uptime, ..*self };
+        step
     }
+}
 
-    /// How long a stop waits for connections or requests. Without a leader they cannot complete, so it only waits for
-    /// three election timeouts. A failover usually takes at most two.
-    fn wait_max(&self) -> Duration {
-        let config = self.node.config();
-        let failover = config.tick.saturating_mul(config.election_timeout_ticks).saturating_mul(3);
-        if self.node.leader().is_some() { STALL_MAX } else { failover.min(STALL_MAX) }
-    }
+/// How long a stop waits for connections or requests. Without a leader they cannot complete, so it only waits for
+/// three election timeouts. A failover usually takes at most two.
+fn wait_max(node: &Node<impl Storage>) -> Duration {
+    let config = node.config();
+    let failover = config.tick.saturating_mul(config.election_timeout_ticks).saturating_mul(3);
+    if node.leader().is_some() { STALL_MAX } else { failover.min(STALL_MAX) }
 }
 
 /// Limits the wait for the transfer. The election takes a few milliseconds if another server is available.

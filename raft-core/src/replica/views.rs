@@ -9,11 +9,15 @@ use super::machine::backup::BackupReceiver;
 use super::members::Fitness;
 use super::members::origin::Migration;
 use super::permit::Permit;
+use super::readiness::Hindrances;
 use super::reads::Freshness;
+use super::request::{Deadline, StateAccess};
 use super::snapshots::MachineState;
+use super::stop::OpenWork;
 use super::writes::{FollowerState, LeaderState, TargetState};
 use crate::node::Node;
 use crate::node::status::SnapshotProgress;
+use crate::node::status::Status;
 use crate::traits::state_machine::CommandNeeds;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
@@ -22,11 +26,110 @@ use crate::types::NodeId;
 use crate::types::address_book::PeerAddress;
 use crate::types::config::FormerMembership;
 use crate::types::entry::batch::Stamp;
+use crate::types::error::Refusal;
 use crate::types::readiness::Readiness;
 use alloc::collections::BTreeMap;
 
 // The views for callers.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// The status, for operators and metrics.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let status = self.node.status();
+        // Whether the quota or a lack of space stops writes that add data, with 0 further bytes pending.
+        let growth_refusal = self.snapshots.growth_refusal(&self.node, 0, &self.machine.facts().usage);
+        Status {
+            readiness: self.readiness(),
+            read_readiness: self.read_readiness(),
+            has_free_space: status.has_free_space && growth_refusal != Some(Refusal::DiskFull),
+            state_bytes: self.machine.facts().usage.size,
+            growth_refusal,
+            members: self.members.statuses(&self.node),
+            is_changing: self.members.is_changing(&self.node),
+            snapshot_progress: self.snapshots.progress(&self.node),
+            version: self.machine.apply_state().version(),
+            upgrade: self.upgrades.pending_upgrade(&self.node, self.machine.apply_state()),
+            skipped: self.machine.apply_state().skipped.clone(),
+            fault: self.machine.fault(&self.node),
+            ..status
+        }
+    }
+
+    /// The protocol state and the log.
+    #[must_use]
+    pub const fn node(&self) -> &Node<S> {
+        &self.node
+    }
+
+    /// The storage, for example to flush or close it. Only the replica may write to it.
+    pub const fn storage_mut(&mut self) -> &mut S {
+        self.node.storage_mut()
+    }
+
+    /// The state machine, as of the last applied entry. `None` while a [`MachineTask`](super::MachineTask) has it.
+    #[must_use]
+    pub fn machine(&self) -> Option<&M> {
+        self.machine.get()
+    }
+
+    /// The number of commands applied since the start, without those of a running [`MachineTask`](super::MachineTask).
+    #[must_use]
+    pub const fn applied_commands(&self) -> u64 {
+        self.machine.facts().commands
+    }
+
+    /// A counter that increases whenever the state may have changed. Entries such as no-ops and digests don't count.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn state_updates(&self) -> u64 {
+        self.machine.facts().updates
+    }
+
+    /// The transport.
+    pub const fn transport_mut(&mut self) -> &mut T {
+        &mut self.transport
+    }
+
+    /// The commands that are not proposed or forwarded yet, oldest first.
+    #[doc(hidden)]
+    pub fn queued_commands(&self) -> impl Iterator<Item = &[u8]> {
+        self.writes.unsent_commands()
+    }
+
+    /// Whether no write is in progress, no command is ready to be sent, and the state machine has no work. Always
+    /// `true` once the server has halted.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.node.is_halted()
+            || (!self.stepper.is_writing() && self.due_bytes() == 0 && self.machine.is_idle(&self.node))
+    }
+
+    /// Whether the state machine may be read now. It's [`Starting`](StateAccess::Starting) at first.
+    #[must_use]
+    pub fn access(&self) -> StateAccess {
+        self.machine.access(&self.node)
+    }
+
+    /// Whether this server has a leader, has caught up, and takes part in writes. Unlike [`status`](Self::status), this
+    /// allocates nothing.
+    #[must_use]
+    pub fn readiness(&self) -> Readiness {
+        self.readiness.readiness(&self.node, self.hindrances(), self.members.awaits_former_vote(&self.node))
+    }
+
+    /// Whether a request with this deadline would end now. Use it for the writes that wait for [room](Self::has_room).
+    #[must_use]
+    pub fn is_overdue(&self, deadline: Deadline) -> bool {
+        self.callers.is_overdue(&self.node, deadline, self.clocks.uptime())
+    }
+
+    /// For how many ticks only the timers in the status have changed. `None` unless that makes the group idle.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn idle_ticks(&self) -> Option<u64> {
+        self.hosting.idle_ticks()
+    }
+
     /// Returns how far the log time is behind the clock of this leader, if a timer needs a new entry. Returns `None` if
     /// none does, or if this server does not lead.
     #[must_use]
@@ -135,6 +238,47 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
+// The views for the scheduler of a host.
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
+        self.snapshots.progress(&self.node)
+    }
+
+    pub(crate) const fn snapshot_permit_mut(&mut self) -> &mut Permit {
+        self.snapshots.permit_mut()
+    }
+
+    pub(crate) fn is_seeking_leadership(&self) -> bool {
+        self.members.is_seeking_leadership()
+    }
+
+    pub(crate) const fn transfer_permit_mut(&mut self) -> &mut Permit {
+        self.members.transfer_permit_mut()
+    }
+
+    /// The size of the commands that wait in this server.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.writes.pending_bytes().max(self.proposal_bytes())
+    }
+
+    /// Whether a write is in progress, or is about to begin.
+    pub(crate) fn is_writing(&self) -> bool {
+        (self.stepper.is_writing() || self.proposal_bytes() > 0) && !self.node.is_halted()
+    }
+
+    /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
+    pub(crate) fn end_of_rest(&self, now: u64) -> Option<u64> {
+        // Each tick checks the deadlines of the callers and of a stop, the timers and the permits.
+        let needs_each_tick = !self.callers.is_empty()
+            || self.stop.has_begun()
+            || self.machine.facts().next_deadline.is_some()
+            || self.members.is_seeking_leadership()
+            || self.members.transfer_permit().is_in_use()
+            || self.snapshots.permit().is_in_use();
+        if needs_each_tick || !self.is_idle() { None } else { self.hosting.end_of_rest(&self.node, now) }
+    }
+}
+
 // The values for the parts.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The stamp for the batches that this leader appends now.
@@ -179,7 +323,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the size of all entries that wait for this leader's log, or 0 on another server.
-    pub(super) fn proposal_bytes(&self) -> usize {
+    fn proposal_bytes(&self) -> usize {
         self.node.as_leader().map_or(0, |_| self.writes.proposal_bytes(self.leader_state()))
     }
 
@@ -207,7 +351,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn fitness(&self) -> Fitness {
         let Self { node, snapshots, .. } = self;
-        let is_ready = self.read_readiness() == Readiness::Ready && !self.has_write_stall();
+        let is_ready = self.read_readiness() == Readiness::Ready && !self.readiness.has_write_stall();
         Fitness {
             is_working: is_ready && !self.machine.is_stalled(node) && node.has_free_space(),
             is_low: snapshots.is_low(),
@@ -227,20 +371,27 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    pub(crate) fn is_seeking_leadership(&self) -> bool {
-        self.members.is_seeking_leadership()
+    fn hindrances(&self) -> Hindrances {
+        Hindrances {
+            is_blocked: self.machine.blocked_at(&self.node).is_some(),
+            is_disputed: self.machine.dispute().is_some(),
+            awaits_comparison: self.machine.awaits_digest_entry(&self.node),
+        }
     }
 
-    pub(crate) const fn transfer_permit_mut(&mut self) -> &mut Permit {
-        self.members.transfer_permit_mut()
+    pub(super) fn read_readiness(&self) -> Readiness {
+        self.readiness.read_readiness(&self.node, self.hindrances())
     }
 
-    pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
-        self.snapshots.progress(&self.node)
-    }
-
-    pub(crate) const fn snapshot_permit_mut(&mut self) -> &mut Permit {
-        self.snapshots.permit_mut()
+    pub(super) fn open_work(&self) -> OpenWork {
+        let clients = self.callers.clients();
+        OpenWork {
+            has_connections: clients.are_connected,
+            has_requests: clients.have_queued_writes || self.callers.has_reads_or_writes(),
+            time_without_progress: self.callers.time_without_progress(self.clocks.uptime()),
+            awaits_digest_entry: self.machine.awaits_digest_entry(&self.node),
+            is_busy: !self.is_idle(),
+        }
     }
 }
 

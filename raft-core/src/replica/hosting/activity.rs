@@ -7,13 +7,7 @@
 //! is late.
 
 use alloc::collections::BTreeMap;
-use core::time::Duration;
 
-use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
-use crate::traits::storage::Storage;
-use crate::traits::transport::Transport;
-use crate::types::action::RoleName;
 use crate::types::config::Config;
 use crate::types::message::{Body, Message};
 use crate::types::readiness::Readiness;
@@ -34,33 +28,6 @@ pub(super) struct Activity {
     /// The ticks since the last heartbeat or response of each peer. A peer is removed after an election timeout, so a
     /// server that stays down does not prevent rests forever.
     silences: BTreeMap<NodeId, u64>,
-}
-
-impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// For how many ticks only the timers in the status have changed. `None` unless that makes the group idle.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn idle_ticks(&self) -> Option<u64> {
-        self.activity.idle_ticks()
-    }
-
-    /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
-    pub(crate) fn end_of_rest(&self, now: u64) -> Option<u64> {
-        // Each tick checks the deadlines of the callers and of a stop.
-        let is_awaited = !self.callers.is_empty() || self.stop.step.is_some();
-        if is_awaited || !self.is_idle() || self.needs_each_tick() || self.node.config().tick > RESTING_TICK_MAX {
-            return None;
-        }
-        self.activity.end_of_rest(now, self.node.role() == RoleName::Leader)
-    }
-
-    pub(super) fn tick_activity(&mut self) {
-        self.activity.count_tick(self.readiness(), (self.node.storage().last_index(), self.node.last_applied()));
-        // A snapshot advances without any message.
-        if self.snapshots.progress(&self.node).is_some() {
-            self.activity.record();
-        }
-    }
 }
 
 impl Activity {
@@ -98,12 +65,12 @@ impl Activity {
     }
 
     /// Returns for how many ticks the group has had no activity; `None` unless that makes it idle.
-    const fn idle_ticks(&self) -> Option<u64> {
+    pub(super) const fn idle_ticks(&self) -> Option<u64> {
         if self.quiet_ticks > self.election_ticks.saturating_mul(2) { Some(self.quiet_ticks) } else { None }
     }
 
     /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
-    fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
+    pub(super) fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
         // A late heartbeat may be the beginning of a failure, whose timers must not be late.
         let is_peer_late = self.silences.values().any(|ticks| *ticks > self.heartbeat_ticks);
         if self.idle_ticks().is_none() || is_peer_late {
@@ -121,7 +88,7 @@ impl Activity {
     }
 
     /// Advances the counters by one tick, and records an activity if the replica has changed since the last one.
-    fn count_tick(&mut self, readiness: Readiness, indexes: (LogIndex, LogIndex)) {
+    pub(super) fn count_tick(&mut self, readiness: Readiness, indexes: (LogIndex, LogIndex)) {
         self.quiet_ticks = self.quiet_ticks.saturating_add(1);
         self.silences.values_mut().for_each(|ticks| *ticks = ticks.saturating_add(1));
         let lost_peers = self.silences.extract_if(.., |_, ticks| *ticks > self.election_ticks).count();
@@ -133,10 +100,6 @@ impl Activity {
         self.indexes = indexes;
     }
 }
-
-/// The longest tick with which a group may rest. A rest of six ticks then stays below the 5 s that `readiness.rs` takes
-/// for a pause. With longer ticks, an idle group costs little even without rests.
-const RESTING_TICK_MAX: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
