@@ -136,7 +136,7 @@
 //! | §8, client interaction | `replica/writes.rs`, `types/entry/origins.rs` |
 //! | §8, read-only operations | `node/paper/read_index.rs` |
 //! | dissertation §3.10, leadership transfer | `node/dissertation/transfer.rs` |
-//! | dissertation §5.2, disk-based state machines | `replica/apply/database.rs` |
+//! | dissertation §5.2, disk-based state machines | `replica/machine/database.rs` |
 //! | dissertation §6.4, faster reads | `node/dissertation/follower_read.rs`, `node/dissertation/lease.rs` |
 //! | ours: membership requests on any server | `replica/members.rs` |
 //! | ours: servers that have lost their disk | `node/extensions/incarnation.rs` |
@@ -144,7 +144,7 @@
 //! | ours: many groups in one process, and a preferred leader | `host.rs`, `replica/members/preferred.rs` |
 //! | ours: repair and reset of a damaged storage | `recovery.rs` |
 //! | ours: comparison of the servers' states | `node/extensions/state_digest.rs` |
-//! | ours: versions of the state machine, and time | `types/version.rs`, `replica/writes/timers.rs` |
+//! | ours: versions of the state machine, and time | `types/version.rs`, `replica/clocks/timers.rs` |
 //!
 //! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
 //! `docs/internals/faults.md` in the repository.

@@ -25,8 +25,8 @@ use crate::types::quorum::Configuration;
 /// The clients that a replica can't see in its requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Clients {
-    /// Whether some wait for changes of this server's state, so that each commit must be [announced](crate::Event::SetWatched)
-    /// and applied at once. That's assumed until the first report.
+    /// Whether some wait for changes of this server's state, so that each commit must be
+    /// [announced](crate::Event::SetWatched) and applied at once. That's assumed until the first report.
     pub are_watching: bool,
     /// Whether some writes wait until the replica [has room](crate::Replica::has_room).
     pub have_queued_writes: bool,
@@ -273,8 +273,8 @@ impl Callers {
         self.answers.pop_front()
     }
 
-    /// Turns the confirmations that the callers have not taken yet into refusals. Call it when the state may be wrong: a
-    /// caller reads the state only after it has taken the reply.
+    /// Turns the confirmations that the callers have not taken yet into refusals. Call it when the state may be wrong:
+    /// a caller reads the state only after it has taken the reply.
     pub(super) fn revoke_reads(&mut self, refusal: Refusal, effects: &mut Effects) {
         for reply in effects.replies.iter_mut().chain(&mut self.answers) {
             if matches!(reply.outcome, Outcome::Readable { .. }) {

@@ -1,7 +1,7 @@
 //! The time: this server's clocks, the date on which the voters agree, and the log time of a leader.
 //!
-//! It owns all readings of clocks. It promises that one wrong wall clock doesn't change the date (`voters.rs`), and that
-//! a leader's stamps never go back, and let each timer fire (`timers.rs`).
+//! It owns all readings of clocks. It promises that one wrong wall clock doesn't change the date (`voters.rs`), and
+//! that a leader's stamps never go back, and let each timer fire (`timers.rs`).
 //!
 //! Normally, a server skips the ticks that it has missed while its process was paused. It then reads the waiting
 //! heartbeats first, and starts no needless election (fault P1). With [leader leases](crate::config::LeaderLease), a

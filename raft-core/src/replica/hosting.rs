@@ -1,9 +1,9 @@
 //! A replica's place on its [host](crate::host): the process in which several Raft groups share memory and a disk.
 //!
 //! This part owns the undivided *budgets*, which are the configured limits of bytes, and the record of the group's
-//! activity (`hosting/activity.rs`). Before each tick, the host's scheduler gives each group a *share* of the budgets, so
-//! that the sum stays bounded however many groups there are. A *heavy* group, which has many writes waiting, may get a
-//! larger share for them. Without a host, a replica has all of them.
+//! activity (`hosting/activity.rs`). Before each tick, the host's scheduler gives each group a *share* of the budgets,
+//! so that the sum stays bounded however many groups there are. A *heavy* group, which has many writes waiting, may get
+//! a larger share for them. Without a host, a replica has all of them.
 
 use core::time::Duration;
 
@@ -55,8 +55,8 @@ impl Hosting {
         }
     }
 
-    /// Divides the queued and uncommitted bytes by `write_divisor`, and the other budgets by `groups`. Returns the shares if
-    /// they have changed, which is rare.
+    /// Divides the queued and uncommitted bytes by `write_divisor`, and the other budgets by `groups`. Returns the
+    /// shares if they have changed, which is rare.
     pub(super) fn divide(&mut self, groups: usize, write_divisor: usize) -> Option<Budgets> {
         if self.divisors == (groups, write_divisor) {
             return None;
@@ -71,7 +71,8 @@ impl Hosting {
         })
     }
 
-    /// Records and returns whether the group is heavy: its waiting commands fill half of the smallest share that it can get.
+    /// Records and returns whether the group is heavy: its waiting commands fill half of the smallest share that it can
+    /// get.
     pub(crate) const fn weigh(&mut self, waiting_bytes: usize, groups: usize) -> bool {
         // While other groups are heavy, this one gets only half of an equal share. Half of that is a quarter.
         self.was_heavy = waiting_bytes > share(self.whole.max_queued_bytes, groups) / 4;
@@ -112,7 +113,8 @@ impl Hosting {
         self.activity.idle_ticks()
     }
 
-    /// Returns the tick of the host until which a group without work may rest, or `None` if it needs the tick after `now`.
+    /// Returns the tick of the host until which a group without work may rest, or `None` if it needs the tick after
+    /// `now`.
     pub(super) fn end_of_rest(&self, node: &Node<impl Storage>, now: u64) -> Option<u64> {
         if node.config().lease.is_some() || node.config().tick > RESTING_TICK_MAX {
             return None;

@@ -236,8 +236,8 @@ impl<M: StateMachine> Machine<M> {
         }
     }
 
-    /// Begins to try the migrations up to `version`. Returns whether a read with this id must follow, by which the server
-    /// catches up first.
+    /// Begins to try the migrations up to `version`. Returns whether a read with this id must follow, by which the
+    /// server catches up first.
     pub(super) fn begin_dry_run(
         &mut self,
         node: &Node<impl Storage>,
@@ -380,7 +380,8 @@ impl<M: StateMachine> Machine<M> {
         self.applier.is_none()
     }
 
-    /// Whether no task is running or could begin. The work of a blocked server waits for an operator, so it doesn't count.
+    /// Whether no task is running or could begin. The work of a blocked server waits for an operator, so it doesn't
+    /// count.
     pub(super) fn is_idle(&self, node: &Node<impl Storage>) -> bool {
         !self.is_away() && (self.waiting_work.is_empty() || self.blocked_at(node).is_some())
     }

@@ -105,7 +105,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.dispatch(from, message.from_incarnation, body.versions, &body.content);
     }
 
-    /// Passes the content of a cluster message to the part that it's for. The sender has this `disk` and these `versions`.
+    /// Passes the content of a cluster message to the part that it's for. The sender has this `disk` and these
+    /// `versions`.
     pub(super) fn dispatch(&mut self, from: NodeId, disk: Incarnation, versions: Versions, content: &Content) {
         let Self { node, machine, members, effects, .. } = self;
         match content {

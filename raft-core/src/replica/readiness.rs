@@ -105,8 +105,8 @@ impl ReadinessMonitor {
         self.lag.current_at = None;
     }
 
-    /// Whether this server has a leader, has caught up, and takes part in writes. `awaits_vote` is whether it was a voter, and its
-    /// rejoin has not ended.
+    /// Whether this server has a leader, has caught up, and takes part in writes. `awaits_vote` is whether it was a
+    /// voter, and its rejoin has not ended.
     pub(super) fn readiness(&self, node: &Node<impl Storage>, state: Hindrances, awaits_vote: bool) -> Readiness {
         match (self.read_readiness(node, state), self.write_monitor.stall) {
             (failure @ (Readiness::Halted | Readiness::StatesDiffer), _) => failure,

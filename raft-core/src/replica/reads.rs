@@ -1,8 +1,8 @@
 //! Linearizable reads (§8). The replica confirms that its state is recent enough, and the caller then reads that state.
 //!
-//! This part owns the reads that have no reply yet, and promises each of them exactly one. The node confirms the leader,
-//! waits until the state has all entries that were committed before, and then returns `ReadReady`. That normally becomes
-//! the reply `Readable` at once.
+//! This part owns the reads that have no reply yet, and promises each of them exactly one. The node confirms the
+//! leader, waits until the state has all entries that were committed before, and then returns `ReadReady`. That
+//! normally becomes the reply `Readable` at once.
 //!
 //! Timers are the exception. A state learns the date only from log entries, and dates also pass while there is no
 //! leader. After an election, a read could therefore see a key that has long expired (fault K4). If a timer is pending,
@@ -97,8 +97,8 @@ impl Reads {
         }
     }
 
-    /// Returns the reply with `outcome`, or with a refusal if a dispute has begun while the read was waiting. A forgotten
-    /// read has none.
+    /// Returns the reply with `outcome`, or with a refusal if a dispute has begun while the read was waiting. A
+    /// forgotten read has none.
     pub(super) fn end(&mut self, read: ReadId, outcome: Outcome, freshness: Freshness) -> Option<Reply> {
         let request = self.requests.remove(&read)?;
         Some(Reply { request, outcome: freshness.refusal.map_or(outcome, Outcome::Refused) })

@@ -9,11 +9,10 @@ use super::founding;
 use super::hosting::Budgets;
 use super::machine::schedule::TaskResult;
 use super::machine::task::MachineTask;
-use super::request::RequestId;
+use super::request::{Outcome, Reply, RequestId};
 use super::stepper::{StepObserver, seal};
 use super::stop::StopStep;
 use super::writes::CATCH_UP_READ;
-use crate::replica::request::{Outcome, Reply};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -56,7 +55,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         let versions = self.machine.facts().versions;
-        for message in core::mem::take(&mut self.effects.messages) {
+        let mut messages = core::mem::take(&mut self.effects.messages);
+        for message in messages.drain(..) {
             if message.to == self.node.id() {
                 self.dispatch(message.to, self.node.incarnation(), versions, &message.content);
                 self.settle();
@@ -64,10 +64,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.members.send_cluster_message(&self.node, message, versions, &mut self.transport);
             }
         }
+        // Each message has left the queue empty, so the buffer can be used again.
+        self.effects.messages = messages;
     }
 
     /// Steps the node until no event is left, and then begins a snapshot if one is due.
-    pub(crate) fn run(&mut self) {
+    pub(super) fn run(&mut self) {
         // A placeholder compacts the log of a state that is in a database. It is installed once no other event waits.
         while let Some(event) = self.effects.events.pop_front().or_else(|| self.snapshots.take_placeholder(&self.node))
         {
@@ -132,7 +134,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // checked that the node accepts the proposal.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
             // A new member finds its old disk in the configurations that it replays, so this notice may be a false
-            // alarm. `tick_removal` reports a real loss.
+            // alarm. `members/own.rs` reports a real loss.
             Action::Notice(Notice::DiskReplaced { id }) if id == self.node.id() => {}
             Action::Notice(notice) => {
                 self.follow_node(&notice);

@@ -1,8 +1,8 @@
 //! Snapshots and disk space: compacts the log (§7), and keeps the disk from filling up.
 //!
 //! This part owns the snapshot that is being created, the interval until the next one, and the reports of low disks. It
-//! promises that only a verified snapshot replaces the log, and that a lack of space refuses or drops data before a write
-//! can fail. The two belong together, because a snapshot both needs space and frees it.
+//! promises that only a verified snapshot replaces the log, and that a lack of space refuses or drops data before a
+//! write can fail. The two belong together, because a snapshot both needs space and frees it.
 //!
 //! | file | content |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! Steps the node, and carries out its writes.
 //!
 //! It owns the numbers of the writes that have begun and that are durable, and the timer of the seal. Each storage
-//! error becomes `WriteFailed`, which halts the node. The remaining messages of that step are still safe to send, because
-//! the node releases a message only after its write is durable.
+//! error becomes `WriteFailed`, which halts the node. The remaining messages of that step are still safe to send,
+//! because the node releases a message only after its write is durable.
 
 use alloc::vec::Vec;
 

@@ -1,7 +1,7 @@
 //! Stops a server in order, so that it fails as few requests as possible and causes no election timeout.
 //!
-//! This part owns the current step, and promises that each one ends, at the latest after some time without progress. The
-//! replica keeps running during all of them, and the router does the work with which a step begins.
+//! This part owns the current step, and promises that each one ends, at the latest after some time without progress.
+//! The replica keeps running during all of them, and the router does the work with which a step begins.
 
 use core::time::Duration;
 
@@ -90,8 +90,8 @@ impl Stop {
         Some(self.enter(if kind == StopKind::Abort { StopStep::Transfer } else { StopStep::Connections }, uptime))
     }
 
-    /// Begins the next step and returns it, if the current one has ended. The caller must have seen that one, so that it
-    /// can react.
+    /// Begins the next step and returns it, if the current one has ended. The caller must have seen that one, so that
+    /// it can react.
     pub(super) fn advance(&mut self, node: &Node<impl Storage>, work: OpenWork, uptime: Duration) -> Option<StopStep> {
         let Self { step: Some(step), unannounced: None, since, skips_digest, .. } = *self else { return None };
         self.is_new = false;

@@ -7,7 +7,8 @@ use crate::types::entry::skip::{ApplyStep, MachinePanic};
 /// The facts that a replica gets from the program that supervises it, rather than from a user.
 #[derive(Clone, Debug)]
 pub struct Supervision {
-    /// Replaces [`check_command`](crate::StateMachine::check_command), which a wrapper around a `dyn StateMachine` cannot forward.
+    /// Replaces [`check_command`](crate::StateMachine::check_command), which a wrapper around a `dyn StateMachine`
+    /// cannot forward.
     pub check_command: CheckCommand,
     /// The panic that has ended the previous run. The replica stops before its entry, and awaits an operator's decision.
     pub panic: Option<MachinePanic>,

@@ -1,7 +1,7 @@
 //! Rolling upgrades, during which the members run different releases.
 //!
-//! This part owns what the other servers have reported about their releases. It promises that a version is only activated
-//! if all members have recently reported that they support it (`versions.rs`), and have equal states
+//! This part owns what the other servers have reported about their releases. It promises that a version is only
+//! activated if all members have recently reported that they support it (`versions.rs`), and have equal states
 //! (`upgrade_check.rs`).
 
 use crate::types::version::Versions;

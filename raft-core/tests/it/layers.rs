@@ -1,4 +1,4 @@
-//! No folder of the core, the runtime or the network crate uses a higher one.
+//! No folder of the core, the runtime or the network crate uses a higher one, and no part of a replica uses another.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,50 @@ fn the_core_has_layers() {
         "../src",
         &["marks", "types", "traits", "node", "replica", "recovery", "host", "message", "internals", "mark"],
     );
+}
+
+#[test]
+fn a_part_of_the_replica_uses_no_other_part_and_only_the_router_uses_all() {
+    let router = ["inputs", "messages", "outputs", "settle", "start", "tasks", "views"];
+    let shared = ["chunks", "decoding", "effects", "founding", "permit", "pipelining", "request", "supervision"];
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src/replica");
+    for entry in fs::read_dir(&folder).unwrap() {
+        let root = entry.unwrap().path();
+        let part = root.file_stem().unwrap().to_str().unwrap();
+        if root.is_dir() || router.contains(&part) {
+            continue;
+        }
+        for file in module_files(&root) {
+            let depth = file.strip_prefix(&folder).unwrap().components().count();
+            for used in modules_of_replica(&code(&file), depth) {
+                assert!(used == part || shared.contains(&used.as_str()), "{} uses replica::{used}", file.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn the_check_of_the_parts_finds_each_kind_of_path() {
+    let code = "use crate::replica::writes::Writes; super::reads::READS_MAX; use super::super::{Replica, stop};";
+    assert_eq!(modules_of_replica(code, 1), ["writes", "reads", "super"]);
+    assert_eq!(modules_of_replica(code, 2), ["writes", ""]);
+    assert_eq!(modules_of_replica("#[cfg(test)] mod tests { use super::*; }", 1), [""; 0]);
+}
+
+/// The names that follow a path to `replica`, in a file that is `depth` modules below it. A list in braces has the
+/// empty name.
+fn modules_of_replica(code: &str, depth: usize) -> Vec<String> {
+    let (source, tests) = code.split_once("#[cfg(test)]").unwrap_or((code, ""));
+    let paths = [(source, "crate::replica::".into()), (tests, "crate::replica::".into())];
+    let relative = [(source, "super::".repeat(depth)), (tests, "super::".repeat(depth + 1))];
+    let mut names = Vec::new();
+    for (text, path) in paths.into_iter().chain::<[(_, String); 2]>(relative) {
+        for (offset, _) in text.match_indices(&path).filter(|(offset, _)| !text[..*offset].ends_with("::")) {
+            let rest = &text[offset + path.len()..];
+            names.push(rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect());
+        }
+    }
+    names
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Comparison of the replicas' states. It detects faulty memory, a state machine that is not deterministic (fault A2),
 //! and a release that applies old commands differently (fault A1).
 //!
-//! The servers report hashes of their states, the *state digests*, after the same entry (`replica/apply/comparison.rs`
-//! decides when). The leader appends the result to the log, as a *digest entry*:
+//! The servers report hashes of their states, the *state digests*, after the same entry
+//! (`replica/machine/comparison.rs` decides when). The leader appends the result to the log, as a *digest entry*:
 //!
 //! | the reports show | the leader | each server that applies the digest entry |
 //! |---|---|---|

@@ -64,7 +64,7 @@ impl<S: Storage> Node<S> {
         let meta = self.storage.snapshot_meta()?;
         if meta.state.is_none() {
             // The snapshot has no bytes yet, because the state is in a database. The replica creates a snapshot of it
-            // (`replica/snapshot/compaction.rs`).
+            // (`replica/snapshots/compaction.rs`).
             return Ok(None);
         }
         let offset = progress.chunks().next_offset();

@@ -74,8 +74,8 @@ pub(in crate::replica) struct TaskResult {
 }
 
 impl<M: StateMachine> Machine<M> {
-    /// Takes the next work of the state machine. Returns `None` if none is due, or if another task is not finished. Pass
-    /// the unread entries, if there are any, to [`add_entries`](Self::add_entries).
+    /// Takes the next work of the state machine. Returns `None` if none is due, or if another task is not finished.
+    /// Pass the unread entries, if there are any, to [`add_entries`](Self::add_entries).
     pub(in crate::replica) fn take_task(
         &mut self,
         node: &Node<impl Storage>,
@@ -93,8 +93,8 @@ impl<M: StateMachine> Machine<M> {
         let applies_nothing = due_digest.is_some() || dry_run.is_some();
         let work = if applies_nothing { None } else { self.next_work(node) };
 
-        // A dry run drops a database, which a frozen state might keep open. And while the server starts, its database may
-        // be ahead of the last applied entry, which describes the backup.
+        // A dry run drops a database, which a frozen state might keep open. And while the server starts, its database
+        // may be ahead of the last applied entry, which describes the backup.
         let is_database_busy = || self.facts.is_durable && (is_frozen || self.is_starting(node));
         let may_back_up = self.backups.is_waiting() && dry_run.is_none() && !is_database_busy();
         let backup =

@@ -1,7 +1,8 @@
 //! The work of the state machine, which may run on another thread.
 //!
 //! A command may take longer than an election timeout, and must not cost a leader its leadership (fault P4). So a
-//! [`Replica`](crate::Replica) hands out this work as [`MachineTask`]s, and continues with the protocol while a task runs:
+//! [`Replica`](crate::Replica) hands out this work as [`MachineTask`]s, and continues with the protocol while a task
+//! runs:
 //!
 //! ```text
 //!   event loop     next_task ───┐     continues with the protocol     ┌──> Input::Finished

@@ -1,7 +1,7 @@
 //! The leader's side of a [`ClusterRequest`]: it checks each attempt, begins the change, and reports its progress.
 //!
-//! `members.rs` explains the protocol, and the router brings each attempt here. The leader does not remember requests. It
-//! *plans* every attempt against its current configuration, and begins the plan only if the attempt names its
+//! `members.rs` explains the protocol, and the router brings each attempt here. The leader does not remember requests.
+//! It *plans* every attempt against its current configuration, and begins the plan only if the attempt names its
 //! current version. Once a change is complete, planning it again fails with `Unchanged` or `NoMember`. The origin of
 //! the request takes that refusal as the confirmation.
 //!
@@ -197,8 +197,8 @@ impl Changes {
         Version { term, configuration_index, changes: self.count }
     }
 
-    /// Carries out a plan, unless it [has an entry](Plan::Activate) that the caller appends. This ends the current version,
-    /// so that no copy of the attempt can begin it again.
+    /// Carries out a plan, unless it [has an entry](Plan::Activate) that the caller appends. This ends the current
+    /// version, so that no copy of the attempt can begin it again.
     pub(super) fn begin(&mut self, node: &Node<impl Storage>, plan: &Plan, effects: &mut Effects) {
         self.count = self.count.saturating_add(1);
         match plan {
@@ -227,7 +227,8 @@ impl Changes {
 
     /// Returns a plan that the node will accept, or the reason why the request is impossible now. Changes nothing.
     ///
-    /// `admission` is whether the request's [`newcomers`] may become members. The caller checks a plan that has an entry.
+    /// `admission` is whether the request's [`newcomers`] may become members. The caller checks a plan that has an
+    /// entry.
     pub(super) fn plan(
         &self,
         node: &Node<impl Storage>,

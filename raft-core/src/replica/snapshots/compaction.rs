@@ -189,8 +189,8 @@ impl Snapshots {
             || self.snapshot_excess(&machine.usage) > 0
     }
 
-    /// Returns whether the database must flush the entries that are applied next, so that a placeholder can be installed.
-    /// This begins the next interval.
+    /// Returns whether the database must flush the entries that are applied next, so that a placeholder can be
+    /// installed. This begins the next interval.
     pub(in crate::replica) fn begin_flush(&mut self, node: &Node<impl Storage>, machine: &MachineState) -> bool {
         let is_due = self.is_durable && self.needs_compaction(node) && self.has_new_state(node, machine);
         if is_due {

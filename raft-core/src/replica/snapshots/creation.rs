@@ -203,8 +203,8 @@ impl Snapshots {
         }
     }
 
-    /// Records that the node has handled a chunk, so that the next round waits for the write `begun`. Then passes it the
-    /// next chunk of this round.
+    /// Records that the node has handled a chunk, so that the next round waits for the write `begun`. Then passes it
+    /// the next chunk of this round.
     pub(in crate::replica) fn continue_round(
         &mut self,
         node: &Node<impl Storage>,
@@ -218,8 +218,8 @@ impl Snapshots {
         }
     }
 
-    /// Passes the next produced chunk to the node, if it belongs to the current round. Cancels the snapshot if the chunk
-    /// does not fit on the disk.
+    /// Passes the next produced chunk to the node, if it belongs to the current round. Cancels the snapshot if the
+    /// chunk does not fit on the disk.
     fn write_next_chunk(&mut self, node: &Node<impl Storage>, effects: &mut Effects) {
         let Some(snapshot) = self.new.as_mut().filter(|snapshot| snapshot.round_bytes > 0) else { return };
         let Some(next) = snapshot.unwritten.front_mut() else { return };

@@ -25,8 +25,8 @@ use crate::types::message::{Body, Message};
 use crate::types::{Entry, Payload};
 
 impl Snapshots {
-    /// Returns whether the node may get this message. It's dropped if this server lacks the disk space or the permit for
-    /// its data.
+    /// Returns whether the node may get this message. It's dropped if this server lacks the disk space or the permit
+    /// for its data.
     pub(in crate::replica) fn admit(
         &mut self,
         node: &Node<impl Storage>,

@@ -267,8 +267,8 @@ impl OwnWrites {
         self.window = SendWindow::starting_at(self.floor);
     }
 
-    /// Follows a committed entry, after which the table of the origins is `origins`. Returns the requests that wait for its
-    /// commands, if it's a batch of this server that `applies`.
+    /// Follows a committed entry, after which the table of the origins is `origins`. Returns the requests that wait for
+    /// its commands, if it's a batch of this server that `applies`.
     pub(super) fn claim(
         &mut self,
         entry: &Entry,

@@ -42,8 +42,8 @@ pub(super) struct Trial {
 impl Writes {
     /// Decides whether batches need a trial, and sends the one that is due. One trial runs at a time.
     ///
-    /// `receivers` are the members with the oldest release. Batches also wait while reports of versions are missing, because
-    /// such a member may run an older release.
+    /// `receivers` are the members with the oldest release. Batches also wait while reports of versions are missing,
+    /// because such a member may run an older release.
     pub(in crate::replica) fn poll_trial(
         &mut self,
         node: &Node<impl Storage>,

@@ -21,7 +21,8 @@
 //! ```
 //!
 //! A stamp does not contain the log time itself, so that a new leader can append before it has applied the earlier
-//! entries. A leader whose entries are overdue leaves a part of its time out of the stamps (`writes/overdue.rs`).
+//! entries. A leader whose entries are overdue leaves a part of its time out of the stamps
+//! (`replica/clocks/overdue.rs`).
 
 use alloc::vec::Vec;
 use core::time::Duration;

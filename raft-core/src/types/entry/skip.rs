@@ -4,7 +4,7 @@
 //! restart. To get the cluster running, an operator can skip that one call, an [`ApplyStep`]. The leader appends a
 //! [`SkipDecision`] to the log, so that all servers skip the same step. [`Skipped`] lists the decisions so far.
 //!
-//! This file has these types and their encodings. `replica/apply/panics.rs` explains the procedure.
+//! This file has these types and their encodings. `replica/machine/panics.rs` explains the procedure.
 
 use alloc::format;
 use alloc::string::String;

@@ -108,16 +108,16 @@ pub(crate) enum Content {
     AskHealth(Token),
     /// The response to `AskHealth`.
     Health(Health),
-    /// Reports why the state must not grow, such as a full disk. `None` withdraws that (`replica/disk/growth.rs`).
+    /// Reports why the state must not grow, such as a full disk. `None` withdraws that (`replica/snapshots/growth.rs`).
     Shortage(Option<Refusal>),
-    /// The leader asks for the digest of the state after this entry (`replica/apply/comparison.rs`).
+    /// The leader asks for the digest of the state after this entry (`replica/machine/comparison.rs`).
     AskDigest(LogIndex),
     /// Asks the leader to compare the states, and to append a digest entry that covers this entry.
     AskDigestEntry(LogIndex),
     /// The sender's state machine has panicked in this step, and the sender awaits an operator's decision
-    /// (`replica/apply/skips.rs`).
+    /// (`replica/machine/panics/skips.rs`).
     Blocked(ApplyStep),
-    /// Asks an older release to decode the payload of a batch (`replica/upgrades/trials.rs`).
+    /// Asks an older release to decode the payload of a batch (`replica/writes/trials.rs`).
     Trial(Token, Bytes),
     /// The response to `Trial`: the positions of the commands that the sender cannot decode.
     Tried(Token, Vec<usize>),
@@ -133,7 +133,7 @@ pub(crate) enum Content {
     ReplaceDisk(OldDisk),
     /// The response to the `ReplaceDisk` that this disk has sent.
     ReplaceDiskResponse(Incarnation, Result<RecordedMember, RejoinDelay>),
-    /// Asks for the receiver's wall clock (`replica/members/clocks.rs`).
+    /// Asks for the receiver's wall clock (`replica/clocks/voters.rs`).
     AskClock(ClockQuestion),
     /// The response to `AskClock`, with the time since 1970.
     Clock(ClockQuestion, Duration),

@@ -351,7 +351,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("OldMachineKeepsRunning", "I29")
             .effect("A leader never confirms a replacement: the old machine asks for votes for ever.")
             .in_file("raft-core/src/replica/members/leader.rs")
-            .replace("if self.has_responded(id) &&", "if id == self.node.id() &&"),
+            .replace("if self.has_responded(node, id) &&", "if id == node.id() &&"),
         SeededBug::new("ReplacementConfirmedTooEarly", "I29")
             .effect("A leader confirms a replacement although the new server is silent: the last copy of the member stops.")
             .in_file("raft-core/src/replica/members/leader.rs")
@@ -363,7 +363,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("AddressNotConfirmed", "I29")
             .effect("An empty machine at another address displaces a silent member.")
             .in_file("raft-core/src/replica/members/rejoin.rs")
-            .replace("self.transport.confirm_address(id, new);", "true;"),
+            .replace("transport.confirm_address(id, new);", "true;"),
         SeededBug::new("RejoinedVoterStaysLearner", "M10")
             .effect("A voter with a lost disk stays a learner, so the cluster tolerates one failure less.")
             .in_file("raft-core/src/replica/members/rejoin.rs")
@@ -371,7 +371,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ReadyBeforeVote", "M10")
             .effect("A voter that rejoins is ready before it votes: a script takes the next disk, and ends the quorum.")
             .in_file("raft-core/src/replica/readiness.rs")
-            .replace("self.awaits_former_vote()", "false"),
+            .replace("if awaits_vote =>", "if false =>"),
         SeededBug::new("OldMachineAnswersForLeader", "I29")
             .effect("A request to the leader names no disk: the leader's old machine refuses the reads of the followers.")
             .in_file("raft-core/src/node/extensions/incarnation.rs")
@@ -438,11 +438,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("WaitersStranded", "S7")
             .effect("Clients whose commands a received snapshot covers never get a reply.")
-            .in_file("raft-core/src/replica/actions.rs")
-            .replace("self.own_writes.restored(&self.apply_state.origins, &mut self.replies);", "self.own_writes.restored(&self.apply_state.origins, &mut Default::default());"),
+            .in_file("raft-core/src/replica/writes.rs")
+            .replace(
+                "self.own.restored(origins, &mut effects.replies);",
+                "self.own.restored(origins, &mut Default::default());",
+            ),
         SeededBug::new("CompactedBeforeFlush", "S12")
             .effect("The log is compacted before the database has flushed: after a power failure, the server does not start.")
-            .in_file("raft-core/src/replica/apply/machine_task.rs")
+            .in_file("raft-core/src/replica/machine/schedule.rs")
             .replace("must_flush: task.placeholder.is_some()", "must_flush: false"),
         SeededBug::new("TransferRestarted", "S14")
             .effect("Log compaction does not wait for a transfer: on a narrow link, a follower never catches up.")
@@ -468,21 +471,21 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("if batch.since < origin_state.opened =>", "if batch.since < origin_state.opened && index.0 == 0 =>"),
         SeededBug::new("SnapshotLacksOrigins", "C8")
             .effect("A snapshot lacks the last batch of each server: replicas skip different batches.")
-            .in_file("raft-core/src/replica/snapshot/compaction.rs")
+            .in_file("raft-core/src/replica/chunks.rs")
             .replace(
-                "apply_state: self.apply_state.clone(),",
-                "apply_state: {\n let mut state = self.apply_state.clone();\n state.origins = Default::default();\n state\n },",
+                "apply_state: state.clone(),",
+                "apply_state: { let mut state = state.clone(); state.origins = Default::default(); state },",
             ),
         SeededBug::new("ConfirmationOutlivesLeader", "C8")
             .effect("A batch that a former leader has confirmed is not sent again, although its entry is lost.")
             .in_file("raft-core/src/replica/writes.rs")
-            .replace("self.own_writes.send_all_again();", ""),
+            .replace("self.own.send_all_again();", ""),
         SeededBug::new("WholeBacklogConfirmed", "C8")
             .effect("A new leader takes all its batches for appended, although a poll has appended only a portion: the others never apply.")
             .in_file("raft-core/src/replica/writes.rs")
             .replace(
-                "self.own_writes.window.confirm_sent();",
-                "while self.own_writes.due_sizes().count() > 0 && self.own_writes.next_payload(commit_index, &stamp).is_some() {}\n        self.own_writes.window.confirm_sent();",
+                "self.own.window.confirm_sent();",
+                "while self.own.due_sizes().count() > 0 && self.own.next_payload(commit_index, stamp).is_some() {}\n        self.own.window.confirm_sent();",
             ),
         SeededBug::new("ReadBeforeFirstCommit", "R1")
             .effect("A new leader serves reads before it has committed an entry of its term: a stale read.")
@@ -634,8 +637,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("FullDiskTakesCommands", "D6")
             .effect("A server with a full disk still accepts commands, until a write fails and the server halts.")
-            .in_file("raft-core/src/replica/disk/free_space.rs")
-            .replace("self.node.storage().has_free_space()", "true"),
+            .in_file("raft-core/src/node/view.rs")
+            .replace("self.storage.has_free_space()", "true"),
         SeededBug::new("FullDiskCounts", "D6")
             .effect("A write that fails because the disk is full counts as successful: missing data is reported as durable.")
             .in_file("raft-kv/src/block_log/write.rs")
@@ -687,7 +690,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ActivatedWithOldMembers", "V2")
             .effect("A leader activates a version that only it supports: the other members stop.")
             .in_file("raft-core/src/replica/upgrades/versions.rs")
-            .replace(".try_for_each(|id| self.check_support(id, version))?;", ".for_each(drop);"),
+            .replace(".try_for_each(|id| self.check_support(node, id, version))?;", ".for_each(drop);"),
         SeededBug::new("ActivatedWithOtherStates", "V4")
             .effect("A leader compares only commands and replies before an activation: the cluster stops after it.")
             .in_file("raft-core/src/replica/upgrades/upgrade_check.rs")
@@ -696,19 +699,19 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A server whose state differs from the majority's continues: it answers from a wrong state.")
             .in_file("raft-core/src/node/extensions/state_digest.rs")
             .replace("Some(state) if state.agrees_with(own.digest.state) =>", "Some(state) if index > LogIndex(0) =>")
-            .in_file("raft-core/src/replica/apply/digests.rs")
+            .in_file("raft-core/src/replica/machine/digests.rs")
             .replace("self.compare(digest_entry, own, false)?;", "drop(self.compare(digest_entry, own, false));"),
         SeededBug::new("ReplayNotChecked", "A1")
             .effect("A server does not compare its replay with the recorded digests: a changed `apply` rewrites the past.")
-            .in_file("raft-core/src/replica/apply/digests.rs")
+            .in_file("raft-core/src/replica/machine/digests.rs")
             .replace("self.expected.push_back(digest_entry);", ""),
         SeededBug::new("DisputeIgnored", "A2")
             .effect("The servers answer although their states are known to differ, and none has a majority.")
-            .in_file("raft-core/src/replica/apply/digests.rs")
+            .in_file("raft-core/src/replica/machine/digests.rs")
             .replace("self.progress.disputed = digest_entry.dispute_after(self.progress.disputed);", "self.progress.disputed = None;"),
         SeededBug::new("AnswersCrossed", "I14")
             .effect("The commands of one log entry get each other's replies: the history is not linearizable.")
-            .in_file("raft-core/src/replica/apply/applier.rs")
+            .in_file("raft-core/src/replica/machine/applier.rs")
             .replace("requests.drain(..);", "requests.drain(..).rev();"),
         SeededBug::new("SwapIgnoresExpected", "I14")
             .effect("Compare-and-swap swaps whatever the current value is: the history of the clients is not linearizable.")
@@ -763,23 +766,29 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("required != term", "required > term"),
         SeededBug::new("TimeFromWallClock", "I21")
             .effect("A leader measures log time on its wall clock: when that jumps, timers fire early.")
-            .in_file("raft-core/src/replica/writes/timers.rs")
-            .replace("get_or_insert(monotonic);", "get_or_insert(unix);\n            let monotonic = unix.max(monotonic.min(unix));"),
+            .in_file("raft-core/src/replica/clocks.rs")
+            .replace(
+                "self.leader.set_time(node, monotonic, self.uptime);",
+                "self.leader.set_time(node, unix, self.uptime);",
+            ),
         SeededBug::new("DateFromOwnClock", "K4")
             .effect("A leader stamps its entries with its own wall clock: if that is wrong, keys expire early.")
-            .in_file("raft-core/src/replica/members/clocks.rs")
-            .replace("if let Some(median) = clocks.median {", "if !own.is_zero() { return own; }\n if let Some(median) = clocks.median {"),
+            .in_file("raft-core/src/replica/clocks/voters.rs")
+            .replace(
+                "if let Some(median) = self.median {",
+                "if !own.is_zero() { return own; }\n if let Some(median) = self.median {",
+            ),
         SeededBug::new("LaterOfTwoClocks", "K4")
             .effect("A leader with two readings takes the later one: a clock that is ahead expires keys early.")
-            .in_file("raft-core/src/replica/members/clocks/last_date.rs")
+            .in_file("raft-core/src/replica/clocks/last_date.rs")
             .replace("if has_passed(earlier) && !has_passed(later) {", "if !has_passed(later) {"),
         SeededBug::new("LastDateIgnored", "K4")
             .effect("A leader with two readings follows a clock that has gone back: new keys expire early.")
-            .in_file("raft-core/src/replica/members/clocks/last_date.rs")
+            .in_file("raft-core/src/replica/clocks/last_date.rs")
             .replace("if has_passed(earlier) && !has_passed(later) {", "if has_passed(earlier) && false {"),
         SeededBug::new("ElectionCountsAsTime", "I21")
             .effect("Log time includes a part of the time without a leader: a failover shortens each lease.")
-            .in_file("raft-core/src/replica/writes/timers.rs")
+            .in_file("raft-core/src/replica/clocks/timers.rs")
             .replace("get_or_insert(monotonic);", "get_or_insert(monotonic.saturating_sub(Duration::from_millis(50)));"),
         SeededBug::new("LeaseExpiresEarly", "I21")
             .effect("A lease expires 100 ms before its deadline: two clients may hold the same lock.")
@@ -804,7 +813,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("TimerWaitsForCommand", "I21")
             .effect("A leader appends no entry for a timer: in an idle cluster it never fires.")
             .in_file("raft-core/src/replica/writes.rs")
-            .replace("0 if self.is_timer_due() &&", "0 if self.is_timer_due() && false &&"),
+            .replace("0 if leader.is_timer_due &&", "0 if false &&"),
         SeededBug::new("AbandonedWritesNotCounted", "P8")
             .effect("A write stops counting when its client hangs up: the state grows far beyond its quota.")
             .in_file("raft-core/src/replica/writes/cost.rs")
@@ -815,8 +824,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.activate(id, event.revision);", "self.activate(id, event.revision + 1);"),
         SeededBug::new("StalledLeaderStays", "A6")
             .effect("A leader whose state machine hangs keeps its leadership: no timer fires, and its clients wait.")
-            .in_file("raft-core/src/replica/apply/stall.rs")
-            .replace("self.handle(Event::TransferLeadership(target));", ""),
+            .in_file("raft-core/src/replica/machine/stall.rs")
+            .replace("effects.tell_node(Event::TransferLeadership(target));", ""),
         SeededBug::new("MessageForNextGroup", "I25")
             .effect("A host passes the messages of a closed group to the next open one.")
             .in_file("raft-core/src/host/groups.rs")
@@ -833,20 +842,20 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader proposes a backlog that its node refuses. If the transfer fails, those writes get no reply.")
             .in_file("raft-core/src/replica/writes.rs")
             .replace(
-                "self.node.proposal_refusal(false, bytes).is_none()",
-                "self.node.proposal_refusal(false, bytes).is_none_or(|refusal| matches!(refusal, Refusal::TransferInProgress { .. }) && (forwarded.leaves_rest || own.leaves_rest))",
+                "node.proposal_refusal(false, bytes).is_none()",
+                "node.proposal_refusal(false, bytes).is_none_or(|refusal| matches!(refusal, Refusal::TransferInProgress { .. }) && (forwarded.leaves_rest || own.leaves_rest))",
             ),
         SeededBug::new("ForwardWaitsForRetry", "I30")
             .effect("A follower resends a lost batch only once another write arrives, so a client's retry hides the hang.")
             .in_file("raft-core/src/replica/writes.rs")
             .replace(
-                "self.own_writes.window.tick(self.node.config().retry_ticks(self.own_writes.unconfirmed_bytes()));",
-                "if self.own_writes.unsent_commands().next().is_some() { self.own_writes.window.tick(1); }",
+                "self.own.window.tick(node.config().retry_ticks(self.own.unconfirmed_bytes()));",
+                "if self.own.unsent_commands().next().is_some() { self.own.window.tick(1); }",
             ),
         SeededBug::new("RemovedServerKeepsWrites", "I30")
             .effect("A removed server doesn't refuse its unsent writes, which wait until their callers give up.")
             .in_file("raft-core/src/replica/writes.rs")
-            .replace("self.own_writes.refuse_unsent(|_| true, REMOVED, &mut self.replies);", ""),
+            .replace("self.own.refuse_unsent(|_| true, REMOVED, &mut effects.replies);", ""),
         SeededBug::new("DeposedLeaderDropsReads", "I30")
             .effect("A leader that steps down never answers its unconfirmed reads.")
             .in_file("raft-core/src/node/roles.rs")
@@ -859,19 +868,19 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A follower doesn't repeat a membership request, which then waits until the operator gives up.")
             .in_file("raft-core/src/replica/members.rs")
             .replace(
-                "self.members.requests.iter().filter_map(OpenRequest::attempt)",
-                "self.members.requests.iter().filter(|open| !matches!(open.owner, Owner::Caller(_)) || self.node.role() == RoleName::Leader).filter_map(OpenRequest::attempt)",
+                "self.requests.iter().filter_map(OpenRequest::attempt)",
+                "self.requests.iter().filter(|open| !matches!(open.owner, Owner::Caller(_)) || node.role() == RoleName::Leader).filter_map(OpenRequest::attempt)",
             ),
         SeededBug::new("DryRunNotRepeated", "I30")
             .effect("A dry run whose read is refused waits until the operator gives up.")
-            .in_file("raft-core/src/replica/apply/dry_run.rs")
-            .replace("requests.into_iter().for_each(|request| self.read(request));", ""),
+            .in_file("raft-core/src/replica.rs")
+            .replace("dry_runs.into_iter().for_each(|request| self.read(request));", ""),
         SeededBug::new("DeferredSnapshotForgotten", "I30")
             .effect("A snapshot that can't begin when it's requested never begins.")
-            .in_file("raft-core/src/replica/snapshot.rs")
-            .replace("self.is_snapshot_requested = true;", "")
+            .in_file("raft-core/src/replica/snapshots/creation.rs")
+            .replace("self.is_requested = true;", "")
             // A waiting caller would otherwise ask again at each tick.
-            .in_file("raft-core/src/replica/callers.rs")
+            .in_file("raft-core/src/replica/inputs.rs")
             .replace("if needs_snapshot {", "if needs_snapshot && false {")
             .replace(
                 "self.wait_for(caller, Condition::Snapshot(self.node.last_applied())),",
@@ -880,11 +889,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("CancelDropsChange", "I30")
             .effect("A membership request gets no reply when its caller cancels it.")
             .in_file("raft-core/src/replica/members.rs")
-            .replace("Owner::Caller(id) if is_cancelled(id) =>", "Owner::Caller(id) if is_cancelled(id) && open.is_confirmed() =>"),
+            .replace(
+                "Owner::Caller(id) if is_cancelled(id) =>",
+                "Owner::Caller(id) if is_cancelled(id) && open.attempt().is_none() =>",
+            ),
         SeededBug::new("HaltKeepsWrites", "I30")
             .effect("A server that halts doesn't answer its waiting writes.")
-            .in_file("raft-core/src/replica/actions.rs")
-            .replace("self.own_writes.halt(&mut self.replies);", ""),
+            .in_file("raft-core/src/replica/settle.rs")
+            .replace("self.writes.on_halted(&mut self.effects);", ""),
         SeededBug::new("HaltKeepsLeaderReads", "I30")
             .effect("A leader that halts doesn't answer its unconfirmed reads.")
             .in_file("raft-core/src/node/settle.rs")
@@ -896,22 +908,24 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("HaltKeepsChanges", "I30")
             .effect("A server that halts doesn't answer its membership requests.")
             .in_file("raft-core/src/replica/members.rs")
-            .replace("self.end_requests(|this, open| Some(this.outcome_so_far(open, Some(Refusal::Halted))));", ""),
+            .replace(
+                "self.end_requests(|open| Some(open.outcome_so_far(Some(Refusal::Halted), migration)), effects);",
+                "",
+            ),
         SeededBug::new("HaltKeepsStopChecks", "I30")
             .effect("A server that halts doesn't answer its stop checks.")
             .in_file("raft-core/src/replica/members.rs")
-            .replace("self.abort_stop_checks();", ""),
+            .replace("self.stop_checks.abort(effects);", ""),
         SeededBug::new("HaltKeepsDryRuns", "I30")
             .effect("A server that halts doesn't answer its dry runs.")
-            .in_file("raft-core/src/replica/actions.rs")
+            .in_file("raft-core/src/replica/settle.rs")
             .replace("self.end_dry_runs(|_| true);", ""),
         SeededBug::new("ReadJoinsEarlierConfirmation", "R2")
             .effect("A new read joins a confirmation that has already begun: a stale read.")
             .in_file("raft-core/src/replica/callers.rs")
             .replace(
-                "let slot = self.callers.insert(Slot::Reads(reads));",
-                "for (_, it) in &mut self.callers.slots { if let Slot::Reads(it) = it { return it.extend(reads); } }
-                let slot = self.callers.insert(Slot::Reads(reads));",
+                "Some(self.insert(Slot::Reads(reads)))",
+                "for (_, it) in &mut self.slots { if let Slot::Reads(it) = it { it.extend(reads); return None; } }\n Some(self.insert(Slot::Reads(reads)))",
             ),
         SeededBug::new("AppliedWriteReportedAsNotApplied", "C9")
             .effect("A write that times out while it is being applied is reported as not applied.")
@@ -920,19 +934,19 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("RefusedReadForgotten", "A8")
             .effect("A read whose confirmation fails is never repeated.")
             .in_file("raft-core/src/replica/callers.rs")
-            .replace("self.callers.unconfirmed.append(&mut self.callers.refused);", ""),
+            .replace("self.unconfirmed.append(&mut self.refused);", ""),
         SeededBug::new("LeaseTicksOnlyAtTicks", "R4")
             .effect("A leader that resumes after a pause handles other inputs before it counts the missed ticks.")
             .in_file("raft-core/src/replica/inputs.rs")
             .replace("self.set_uptime(now.uptime);", "if matches!(input, Input::Tick) { self.set_uptime(now.uptime); }"),
         SeededBug::new("ReadableBeforeReplay", "K2")
             .effect("After a start, callers may read a state that lacks acknowledged writes.")
-            .in_file("raft-core/src/replica/outputs.rs")
-            .replace("self.node.last_applied() < self.readable_at", "false"),
+            .in_file("raft-core/src/replica/machine.rs")
+            .replace("if self.startup.is_replaying(node) =>", "if false =>"),
         SeededBug::new("StopKeepsRequests", "I30")
             .effect("A server stops without answering its requests.")
-            .in_file("raft-core/src/replica/stop.rs")
-            .replace("self.end_all_requests();", ""),
+            .in_file("raft-core/src/replica/settle.rs")
+            .replace("self.expire_requests(&|_| true);", ""),
         SeededBug::new("DeferredWriteOvertaken", "C9")
             .effect("A small write passes an earlier one that waits for room: writes apply out of order.")
             .in_file("raft-core/runtime/src/group/run/inputs.rs")

@@ -94,9 +94,9 @@ pub(super) fn vacancies() -> Vec<SeededBug> {
         SeededBug::new("SeatChangedBeforeCommit", "M10")
             .effect("A new leader changes a seat at once, although an earlier leader's change may still win.")
             .in_file(REJOIN)
-            .replace("self.check_settled()?;", "")
-            .replace("self.node.check_no_change()?;", "")
-            .replace("self.node.check_vacancy(id)?;", "")
+            .replace("self.changes.check_settled(node)?;", "")
+            .replace("node.check_no_change()?;", "")
+            .replace("node.check_vacancy(id)?;", "")
             .in_file(INCARNATION)
             .replace(
                 "if self.check_no_change().is_err() {",
