@@ -9,6 +9,7 @@ pub use crate::replica::hosting::share;
 pub use crate::replica::machine::backup::BackupReceiver;
 pub use crate::replica::machine::import::Import;
 pub use crate::replica::machine::replay::Replay;
+pub use crate::replica::outputs::LoopStatus;
 pub use crate::replica::request::STALL_MAX;
 pub use crate::replica::supervision::Supervision;
 pub use crate::replica::writes::open_batch::PAUSE;

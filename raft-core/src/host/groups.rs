@@ -157,7 +157,7 @@ impl<G> Groups<G> {
         Some(state)
     }
 
-    /// Records that the replica of a group [may be deleted](crate::Replica::may_be_deleted).
+    /// Records that the replica of a group [may be deleted](crate::internals::LoopStatus::may_be_deleted).
     pub fn record_removal(&mut self, group: GroupId) {
         self.lifecycles.entry(group).and_modify(|lifecycle| lifecycle.is_removed = true);
     }

@@ -6,6 +6,7 @@ use crate::types::entry::skip::{ApplyStep, MachinePanic};
 
 /// The facts that a replica gets from the program that supervises it, rather than from a user.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Supervision {
     /// Replaces [`check_command`](crate::StateMachine::check_command), which a wrapper around a `dyn StateMachine`
     /// cannot forward.

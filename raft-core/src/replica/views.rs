@@ -8,6 +8,7 @@ use super::machine::Machine;
 use super::machine::backup::BackupReceiver;
 use super::members::Fitness;
 use super::members::origin::Migration;
+use super::outputs::LoopStatus;
 use super::permit::Permit;
 use super::readiness::Hindrances;
 use super::reads::Freshness;
@@ -55,6 +56,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// What the runtime needs to know after a poll.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn loop_status(&self) -> LoopStatus {
+        LoopStatus {
+            unix_time: self.clocks.unix_time(),
+            state_updates: self.machine.facts().updates,
+            idle_ticks: self.hosting.idle_ticks(),
+            may_be_deleted: self.members.may_be_deleted(),
+            has_backup_state: self.machine.facts().has_backup_state,
+            has_frozen_state: self.snapshots.has_work() || self.machine.is_frozen_for_backup(),
+        }
+    }
+
     /// The protocol state and the log.
     #[must_use]
     pub const fn node(&self) -> &Node<S> {
@@ -76,13 +92,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub const fn applied_commands(&self) -> u64 {
         self.machine.facts().commands
-    }
-
-    /// A counter that increases whenever the state may have changed. Entries such as no-ops and digests don't count.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn state_updates(&self) -> u64 {
-        self.machine.facts().updates
     }
 
     /// The transport.
@@ -123,13 +132,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.callers.is_overdue(&self.node, deadline, self.clocks.uptime())
     }
 
-    /// For how many ticks only the timers in the status have changed. `None` unless that makes the group idle.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn idle_ticks(&self) -> Option<u64> {
-        self.hosting.idle_ticks()
-    }
-
     /// Returns how far the log time is behind the clock of this leader, if a timer needs a new entry. Returns `None` if
     /// none does, or if this server does not lead.
     #[must_use]
@@ -156,14 +158,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub const fn is_replaced(&self) -> bool {
         self.members.is_replaced()
-    }
-
-    /// Whether a leader has confirmed that this server is no longer a member. Unlike [`is_removed`](Self::is_removed),
-    /// this leaves an operator no time to add it again.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn may_be_deleted(&self) -> bool {
-        self.members.may_be_deleted()
     }
 
     /// Returns the membership to which this server is returning with a new disk, or the one that has halted it with
@@ -196,34 +190,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.writes.cost_of(bytes, needs, self.target_state())
     }
 
-    /// The time since 1970 by the voters' wall clocks, as of the last [`poll`](Self::poll). It's this server's own
-    /// clock while it has no other reading.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn unix_time(&self) -> Duration {
-        self.clocks.unix_time()
-    }
-
-    /// Whether the state machine provides [its own state for backups](StateMachine::backup).
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn has_backup_state(&self) -> bool {
-        self.machine.facts().has_backup_state
-    }
-
-    /// Makes one of the next tasks pass that state to `receiver`. It includes all entries that are applied now.
+    /// Makes one of the next tasks pass the [state for a backup](StateMachine::backup) to `receiver`. It includes all entries that are applied now.
     #[doc(hidden)]
     pub fn capture_backup(&mut self, receiver: BackupReceiver) {
         if !self.node.is_halted() {
             self.machine.request_backup(receiver);
         }
-    }
-
-    /// Whether a snapshot or a backup is in progress that has frozen the state, or is about to.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn has_frozen_state(&self) -> bool {
-        self.snapshots.has_work() || self.machine.is_frozen_for_backup()
     }
 
     /// Keeps the snapshot and the log for a backup, as [`snapshot_chunk`](Self::snapshot_chunk) does.

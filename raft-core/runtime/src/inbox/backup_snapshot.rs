@@ -67,7 +67,7 @@ impl FreshSnapshot {
     async fn capture(inbox: &Inbox) -> Result<Option<Self>, Error> {
         let (chunks, receiver) = EncodedChunks::new(inbox);
         let request = |server: &mut dyn ServerView| {
-            let has_state = server.has_backup_state();
+            let has_state = server.loop_status().has_backup_state;
             if has_state {
                 server.capture_backup(receiver);
             }
@@ -99,7 +99,8 @@ impl FreshSnapshot {
 
     /// Returns the chunk that tells the caller to ask again, unless the state machine seems to hang.
     async fn empty_chunk(&mut self, inbox: &Inbox) -> Result<Result<SnapshotChunk, StorageError>, Error> {
-        let look = |server: &mut dyn ServerView| (server.has_frozen_state(), server.storage().snapshot_meta());
+        let look =
+            |server: &mut dyn ServerView| (server.loop_status().has_frozen_state, server.storage().snapshot_meta());
         let (has_frozen_state, meta) = inbox.inspect(look).await?;
         // Encoding this state or an earlier one may take any time.
         if has_frozen_state {
@@ -113,7 +114,7 @@ impl FreshSnapshot {
 
 /// Reads a chunk of the installed snapshot, unless that has data which the state machine keeps out of its backups.
 fn installed_chunk(server: &mut dyn ServerView, offset: u64) -> Result<Option<SnapshotChunk>, StorageError> {
-    if !server.has_backup_state() {
+    if !server.loop_status().has_backup_state {
         return server.snapshot_chunk(offset);
     }
     // A client that waits for a running snapshot relies on each request to delay the next one.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raft_core::error::InitRefusal;
 use raft_core::error::StorageError;
-use raft_core::internals::{BackupReceiver, Proposal, StalledFounding};
+use raft_core::internals::{BackupReceiver, LoopStatus, Proposal, StalledFounding};
 use raft_core::status::Status;
 use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, Replica, StateMachine, Storage, Transport};
@@ -30,14 +30,11 @@ pub trait ServerView {
     /// A chunk of at most 1 MiB for a backup: see [`Replica::snapshot_chunk`].
     fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, StorageError>;
 
-    /// See [`Replica::has_backup_state`].
-    fn has_backup_state(&self) -> bool;
+    /// See [`Replica::loop_status`].
+    fn loop_status(&self) -> LoopStatus;
 
     /// See [`Replica::capture_backup`].
     fn capture_backup(&mut self, receiver: BackupReceiver);
-
-    /// See [`Replica::has_frozen_state`].
-    fn has_frozen_state(&self) -> bool;
 
     /// See [`Replica::delay_compaction`].
     fn delay_compaction(&mut self);
@@ -94,16 +91,12 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
         self.snapshot_chunk(offset, 1 << 20)
     }
 
-    fn has_backup_state(&self) -> bool {
-        self.has_backup_state()
+    fn loop_status(&self) -> LoopStatus {
+        self.loop_status()
     }
 
     fn capture_backup(&mut self, receiver: BackupReceiver) {
         self.capture_backup(receiver);
-    }
-
-    fn has_frozen_state(&self) -> bool {
-        self.has_frozen_state()
     }
 
     fn delay_compaction(&mut self) {

@@ -82,9 +82,9 @@ fn only_a_removed_replica_may_be_deleted() {
     servers.cut = Some(3);
     assert_eq!(servers.call(1, ClusterRequest::Remove { id: NodeId(3) }), Outcome::Done);
     servers.run(200);
-    assert!(!servers[3].may_be_deleted(), "no leader has confirmed the removal");
+    assert!(!servers[3].loop_status().may_be_deleted, "no leader has confirmed the removal");
     servers.cut = None;
-    servers.run_until(|servers| servers[3].may_be_deleted());
+    servers.run_until(|servers| servers[3].loop_status().may_be_deleted);
 
     let mut host = Groups::<()>::new([GROUP], []);
     assert_eq!(host.begin_delete(GROUP, false), Err(GroupError::StillMember { group: GROUP }));
