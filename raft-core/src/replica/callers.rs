@@ -1,8 +1,8 @@
 //! The requests that wait for a reply: their deadlines, and the sharing and repeating of reads.
 //!
 //! This part owns the callers' ids and deadlines, and promises each request exactly one reply. The other parts know a
-//! request by its *slot* in this file's table, and reply to that exactly once. So a request
-//! can end at its deadline while its slot waits for the real outcome, and many reads can share one slot.
+//! request by its *slot* in this file's table, and reply to that exactly once. So a request can end at its deadline
+//! while its slot waits for the real outcome, and many reads can share one slot.
 //!
 //! A request has no timer. Instead, each tick looks for those that are overdue.
 

@@ -1,7 +1,8 @@
 //! The queues through which a part has an effect on anything but its own state.
 //!
-//! A part only adds to them. The router carries out what they hold as soon as the part returns (`settle.rs`): first the
-//! messages, and then the events. Replies and notices wait until the event loop takes the outputs.
+//! Only `callers.rs` takes anything out of them, namely the replies. The router carries out what they hold as soon as
+//! the part returns (`settle.rs`): first the messages, and then the events. Replies and notices wait until the event
+//! loop takes the outputs.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

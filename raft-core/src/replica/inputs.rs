@@ -157,8 +157,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.snapshots.is_ready_for(&self.node, request, &self.machine_state())
     }
 
-    /// Serves the request of a [`SnapshotTask`] or a [`MachineTask`](crate::replica::MachineTask), whether the replica
-    /// [is ready](Self::is_ready_for) or not. Call [`poll`](Self::poll) afterwards.
+    /// Serves the request of a [`SnapshotTask`](super::SnapshotTask) or a [`MachineTask`](crate::replica::MachineTask),
+    /// whether the replica [is ready](Self::is_ready_for) or not. Call [`poll`](Self::poll) afterwards.
     ///
     /// # Errors
     /// The snapshot was cancelled, or the storage cannot be read. The task handles the error.

@@ -88,7 +88,7 @@ impl<S: Storage> Stepper<S> {
     pub(super) fn begin_write(&mut self, storage: &mut S, write: Write, effects: &mut Effects) {
         self.begun = write.id;
         if let Err(error) = storage.write(write) {
-            effects.tell_node(Event::WriteFailed(error));
+            effects.halt_node(Event::WriteFailed(error));
         }
     }
 

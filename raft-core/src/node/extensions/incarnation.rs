@@ -122,7 +122,7 @@ impl<S: Storage> Node<S> {
     /// cannot confirm a round that begins now. The regular heartbeats carry that round.
     pub(crate) fn challenge_follower(&mut self, follower: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
-        // The progress exists, because `is_other_disk` in `on_cluster_message` only holds for a member.
+        // The progress exists, because `is_other_disk` in `respond` only holds for a member.
         if leader.follower(follower).is_none_or(|progress| progress.unconfirmed_challenge().is_some()) {
             return;
         }

@@ -151,7 +151,7 @@ impl Addresses {
             configuration_index: node.configuration_index(),
             leader: node.leader(),
             contact_changes: self.contacts.changes,
-            is_rejoining: is_rejoining,
+            is_rejoining,
         }
     }
 

@@ -197,7 +197,7 @@ impl Changes {
         Version { term, configuration_index, changes: self.count }
     }
 
-    /// Carries out a plan, unless it [has an entry](Plan::Activate) that the caller appends. This ends the current
+    /// Carries out a plan, unless it has an entry that the caller appends. This ends the current
     /// version, so that no copy of the attempt can begin it again.
     pub(super) fn begin(&mut self, node: &Node<impl Storage>, plan: &Plan, effects: &mut Effects) {
         self.count = self.count.saturating_add(1);

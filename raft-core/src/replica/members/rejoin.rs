@@ -151,7 +151,8 @@ impl Members {
         }
 
         self.report_rejoin_delay(node, effects);
-        if !node.is_heartbeat_due() {
+        // A leader has nobody to ask, and only waits for its configuration to be committed.
+        if !node.is_heartbeat_due() || node.as_leader().is_some() {
             return;
         }
         // The request continues while this server catches up, because the response also reveals a removal.

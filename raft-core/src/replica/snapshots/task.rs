@@ -48,7 +48,7 @@ impl SnapshotTask {
         Self { snapshot, step: SnapshotStep::Discard(Box::new(state)) }
     }
 
-    /// Does the work. `serve` passes a request to [`Replica::serve`], and returns its result.
+    /// Does the work. `serve` passes a request to [`Replica::serve`](crate::Replica::serve), and returns its result.
     pub(in crate::replica) fn run(self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
         let Self { snapshot, step } = self;
         let result = match step {
