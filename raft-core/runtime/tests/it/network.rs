@@ -18,6 +18,8 @@ pub(crate) struct Network {
     inboxes: Arc<Mutex<BTreeMap<String, Inbox>>>,
     disks: Arc<Mutex<BTreeMap<u32, Table>>>,
     is_dropped: Arc<Mutex<Option<Filter>>>,
+    /// The messages of each flush that had any.
+    flushed: Arc<Mutex<Vec<Vec<Message>>>>,
 }
 
 type Filter = fn(&Message) -> bool;
@@ -25,6 +27,7 @@ type Filter = fn(&Message) -> bool;
 struct Link {
     network: Network,
     peers: BTreeMap<NodeId, PeerAddress>,
+    unflushed: Vec<Message>,
 }
 
 impl Network {
@@ -47,7 +50,7 @@ impl Network {
         let network = self.clone();
         let transport = move |inbox| {
             network.inboxes.lock().unwrap().insert(id.to_string(), inbox);
-            Ok(Link { network, peers: BTreeMap::new() })
+            Ok(Link { network, peers: BTreeMap::new(), unflushed: Vec::new() })
         };
         Raft::builder(options).storage(storage).transport(transport).start(initial).await.unwrap()
     }
@@ -64,6 +67,11 @@ impl Network {
         *self.is_dropped.lock().unwrap() = Some(is_dropped);
     }
 
+    /// Returns the messages of each flush since the last call, including those that were dropped.
+    pub(crate) fn take_flushed(&self) -> Vec<Vec<Message>> {
+        std::mem::take(&mut self.flushed.lock().unwrap())
+    }
+
     pub(crate) fn heal(&self) {
         *self.is_dropped.lock().unwrap() = None;
     }
@@ -71,10 +79,17 @@ impl Network {
 
 impl Transport for Link {
     fn send(&mut self, message: Message) {
+        self.unflushed.push(message.clone());
         let is_dropped = self.network.is_dropped.lock().unwrap().is_some_and(|is_dropped| is_dropped(&message));
         let Some(peer) = self.peers.get(&message.to) else { return };
         if !is_dropped && let Some(inbox) = self.network.inboxes.lock().unwrap().get(&peer.address) {
             inbox.receive(codec::decode(&codec::encode(&message)).unwrap());
+        }
+    }
+
+    fn flush(&mut self) {
+        if !self.unflushed.is_empty() {
+            self.network.flushed.lock().unwrap().push(std::mem::take(&mut self.unflushed));
         }
     }
 

@@ -4,7 +4,8 @@ use std::io::{Read, Write};
 
 use raft_core::error::Refusal;
 use raft_core::machine::Position;
-use raft_core::{Bytes, LogIndex, StateMachine, Term};
+use raft_core::message::Body;
+use raft_core::{Bytes, LogIndex, Message, StateMachine, Term};
 use raft_runtime::{
     Application, Cause, Database, Error, LogPosition, MetadataRow, OnDisk, RaftOptions, Rejection, TestCluster,
 };
@@ -13,7 +14,8 @@ use raft_typed::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 use raft_typed::{Typed, TypedError, codec, decode, encode_command};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{Command, Journal, PATIENCE, journal, next, three};
+use crate::network::Network;
+use crate::support::{Command, Journal, PATIENCE, journal, next, status, three};
 
 #[tokio::test(start_paused = true)]
 async fn a_command_with_4_mib_of_data_is_accepted_by_default() {
@@ -34,6 +36,40 @@ async fn a_follower_forwards_a_command_up_to_a_raised_limit() {
     let result = follower.write(padded(6 << 20)).await;
     assert!(matches!(result, Err(Error::NotApplied(Rejection::Refused(Refusal::TooLarge { .. })))), "{result:?}");
     assert_eq!(journal(&leader).await.len(), 1);
+}
+
+/// The entries are copies, so no write to the disk wakes the event loop. Neither does a tick, because no time passes.
+#[tokio::test(start_paused = true)]
+async fn p4_a_follower_takes_a_burst_of_entries_in_several_polls_that_follow_at_once() {
+    let network = Network::default();
+    let mut servers = Vec::new();
+    for id in 1..=3 {
+        servers.push(network.start(id, |_| ()).await.with_timeout(PATIENCE));
+    }
+    servers[0].write(Command::Push(0)).await.unwrap();
+    let leader = status(&servers[0]).leader.unwrap();
+    let follower = &servers[next(leader).0 as usize - 1];
+    network.take_flushed();
+    for _ in 0..6 {
+        servers[leader.0 as usize - 1].write(padded(1 << 20)).await.unwrap();
+    }
+    assert_eq!(journal(follower).await.len(), 7);
+
+    let is_large = |sent: &Message| sent.to == follower.id() && sent.stored_bytes() > 1 << 20;
+    let copies: Vec<Message> = network.take_flushed().into_iter().flatten().filter(is_large).collect();
+    assert_eq!(copies.len(), 6);
+    network.drop_if(|_| true);
+    let start = tokio::time::Instant::now();
+    copies.into_iter().for_each(|copy| follower.inbox().receive(copy));
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    assert!(start.elapsed().is_zero());
+
+    let is_response =
+        |sent: &&Message| sent.from == follower.id() && matches!(sent.body, Body::AppendEntriesResponse(..));
+    let responses = network.take_flushed().into_iter().map(|flush| flush.iter().filter(is_response).count());
+    assert_eq!(responses.filter(|count| *count > 0).collect::<Vec<_>>(), [2, 2, 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use raft_core::{Digest, Event, LogIndex, Message, Node, NodeId, Storage as _, Te
 use raft_suite::internals::Cluster;
 
 use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change};
-use crate::support::founders::{config, disk, notices, votes_of_3, with_data};
+use crate::support::founders::{config, disk, new_cluster, notices, votes_of_3, wipe, with_data};
 use crate::support::messages::message;
 use crate::support::servers::address;
 use crate::support::single_node::{chunk, meta};
@@ -116,6 +116,32 @@ fn d10_the_committed_entry_of_another_lineage_does_not_count() {
         }
     });
     assert_eq!(votes_of_3(&mut cluster, 3, OLD_END), [true; 2]);
+}
+
+#[test]
+fn d10_a_server_that_joins_another_lineage_forgets_the_committed_entry_of_its_old_one() {
+    let mut old = with_data();
+    let mut new = new_cluster(|_| ());
+    wipe(&mut new, 3, 33);
+    new.run(1);
+    new.isolate(3);
+    new.elect(1);
+    assert!(new.commit(1) < old.commit(1) && new.node(1).lineage() != old.node(1).lineage());
+
+    // Server 3 is empty, and its first greeting reaches the other cluster.
+    wipe(&mut new, 3, 33);
+    new.tick(3, 1);
+    old.network.clear();
+    old.step(1, new.network.iter().find(|sent| sent.to == NodeId(1)).unwrap().clone());
+    new.network.clear();
+    new.step(3, old.network.pop().unwrap());
+    assert_eq!(new.node(3).lineage(), old.node(1).lineage());
+
+    new.reconnect();
+    new.run(ELECTION_TIMEOUT);
+    assert_eq!(new.commit(3), new.commit(1));
+    new.tick(3, 2 * ELECTION_TIMEOUT);
+    assert_eq!(votes_of_3(&mut new, 33, (2, 2)), [true; 2]);
 }
 
 #[test]

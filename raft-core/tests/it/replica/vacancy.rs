@@ -2,7 +2,7 @@
 
 use raft_core::error::{Refusal, RejoinDelay};
 use raft_core::message::Body;
-use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::replica::{Input, Outcome};
 use raft_core::status::{MemberRole, Notice, Readiness};
 use raft_core::storage::{FormerMembership, Incarnation};
 use raft_core::{NodeId, Storage as _};
@@ -92,29 +92,22 @@ fn m10_a_second_wipe_at_any_moment_leaves_a_voter() {
     }
 }
 
+/// The leader still leads for a moment after its last other voter has crashed. The old disk of server 3 has been silent
+/// for longer, so only the missing quorum is in the way.
 #[test]
 fn m10_a_seat_is_not_vacated_without_a_quorum_of_the_other_voters() {
     let mut servers = voters();
-    assert_eq!(servers.call(1, ClusterRequest::Remove { id: NodeId(2) }), Outcome::Done);
-    servers.stop(2);
     let before = seats(&servers, 1);
+    servers.cut = Some(3);
+    servers.run(2 * ELECTION_TIMEOUT);
+    servers.stop(2);
+    servers[1].accept(Input::Unreachable(NodeId(2)));
+    servers.cut = None;
     servers.reset(3, true);
     servers.run(LONG_WAIT);
     assert_eq!(seats(&servers, 1), before);
-}
-
-/// The leader still leads for a moment after its last other voter has fallen silent.
-#[test]
-fn m10_a_leader_that_is_losing_its_quorum_vacates_no_seat() {
-    for delay in 0..ELECTION_TIMEOUT {
-        let mut servers = voters();
-        let before = seats(&servers, 1);
-        servers.stop(2);
-        servers.run(delay);
-        servers.reset(3, true);
-        servers.run(4 * ELECTION_TIMEOUT);
-        assert_eq!(seats(&servers, 1), before, "after {delay} ticks");
-    }
+    let refusal = RejoinDelay::Refused(Refusal::VoterUnreachable { id: NodeId(2) });
+    assert_eq!(servers.count(3, &Notice::RejoinDelayed(refusal)), 1);
 }
 
 #[test]
