@@ -2,7 +2,7 @@
 //! They are not a part of the API: any release may change them.
 
 pub use crate::host::{Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
-pub use crate::node::extensions::founding::StalledFounding;
+pub use crate::intake::{FairQueue, InitialState, InitialStep, Intake, Lane, WaitingWrite};
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
 pub use crate::replica::decoding::check_entry;
 pub use crate::replica::hosting::share;
@@ -21,6 +21,7 @@ pub use crate::types::founding::{EmptyServer, ListSource, Proposal};
 pub use crate::types::message::cluster_request::ClusterMessage;
 pub use crate::types::message::recovery::RecoveryMessage;
 pub use crate::types::message::{Forward, Greeting, OpeningGreeting, StateDigest, StateReport, StateSource};
+pub use crate::types::stand_in::{DiskVisit, StalledFounding, StandInError};
 
 #[cfg(feature = "marks")]
 pub mod marks {

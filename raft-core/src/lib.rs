@@ -175,6 +175,7 @@ extern crate std;
 mod mark;
 
 mod host;
+mod intake;
 #[doc(hidden)]
 pub mod internals;
 #[cfg(feature = "marks")]

@@ -27,6 +27,7 @@ pub(crate) mod notice;
 pub(crate) mod quorum;
 pub(crate) mod readiness;
 pub(crate) mod settings;
+pub(crate) mod stand_in;
 pub(crate) mod version;
 
 /// Identifies a server, together with the [`Incarnation`] of its disk.

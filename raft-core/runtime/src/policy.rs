@@ -3,7 +3,6 @@
 //!
 //! | module | decides |
 //! |---|---|
-//! | `fair_queue` | which waiting write is next, once the replica has room |
 //! | `message_queue` | which received messages are kept, and how many one pass takes |
 //! | `read_scheduler` | how reads share the state machine with commands, and with each other |
 //! | `availability` | when a server refuses its remote clients |
@@ -11,6 +10,5 @@
 
 pub(crate) mod availability;
 pub(crate) mod commit_timer;
-pub(crate) mod fair_queue;
 pub(crate) mod message_queue;
 pub(crate) mod read_scheduler;

@@ -20,12 +20,12 @@ pub enum Output {
     Stop(StopStep),
 }
 
-/// What an event loop needs to know about a replica, besides its outputs. Unlike a [`Status`](crate::status::Status), it
-/// allocates nothing.
+/// What an event loop needs to know about a replica, besides its outputs. Unlike a [`Status`](crate::status::Status),
+/// it allocates nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct LoopStatus {
-    /// The time since 1970 by the voters' wall clocks, as of the last poll. It's this server's own clock while it has no
-    /// other reading.
+    /// The time since 1970 by the voters' wall clocks, as of the last poll. It's this server's own clock while it has
+    /// no other reading.
     pub unix_time: Duration,
     /// A counter that increases whenever the state may have changed. Entries such as no-ops and digests don't count.
     pub state_updates: u64,

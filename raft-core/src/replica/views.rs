@@ -184,13 +184,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Returns the *cost* of a command: one number for its work, its size and its growth.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn cost_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
+    pub(crate) fn cost_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
         self.writes.cost_of(bytes, needs, self.target_state())
     }
 
-    /// Makes one of the next tasks pass the [state for a backup](StateMachine::backup) to `receiver`. It includes all entries that are applied now.
+    /// Makes one of the next tasks pass the [state for a backup](StateMachine::backup) to `receiver`. It includes all
+    /// entries that are applied now.
     #[doc(hidden)]
     pub fn capture_backup(&mut self, receiver: BackupReceiver) {
         if !self.node.is_halted() {

@@ -8,7 +8,7 @@ fn the_core_has_layers() {
     // The macro in `mark` also expands in other crates, so it takes the path through `internals`.
     check(
         "../src",
-        &["marks", "types", "traits", "node", "replica", "recovery", "host", "message", "internals", "mark"],
+        &["marks", "types", "traits", "node", "replica", "intake", "recovery", "host", "message", "internals", "mark"],
     );
 }
 
@@ -78,6 +78,23 @@ fn the_policies_of_the_runtime_use_no_thread_lock_or_clock() {
         let without_tests = code.split("#[cfg(test)]").next().unwrap();
         for word in ["thread", "sync::", "tokio", "::now(", ".elapsed("] {
             assert!(!without_tests.contains(word), "{} uses {word}", file.display());
+        }
+    }
+}
+
+#[test]
+fn the_simulator_sends_every_kind_of_input() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let world: String = module_files(&root.join("../sim/src/world.rs")).iter().map(|file| code(file)).collect();
+    let paths: Vec<&str> = world.split(|c: char| !c.is_alphanumeric() && c != ':').collect();
+    for (file, name) in [("inputs.rs", "Input"), ("stop.rs", "StopKind"), ("tasks.rs", "Task")] {
+        let source = code(&root.join("../src/replica").join(file));
+        let lines = source.split_once(&format!("pub enum {name}")).unwrap().1.lines().skip(1);
+        let variants: Vec<&str> = lines.take_while(|line| *line != "}").map(str::trim).collect();
+        assert!(variants.len() >= 3, "{file}: {variants:?}");
+        for variant in variants {
+            let path = format!("{name}::{}", variant.split(['(', ',']).next().unwrap());
+            assert!(paths.contains(&path.as_str()), "the simulator's world has no {path}");
         }
     }
 }

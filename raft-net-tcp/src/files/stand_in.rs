@@ -19,9 +19,9 @@ use std::task::Waker;
 use std::time::Duration;
 
 use raft_core::error::InitRefusal;
-use raft_core::internals::{EmptyServer, ListSource, Proposal, StalledFounding};
+use raft_core::internals::{DiskVisit, EmptyServer, Proposal, StalledFounding, StandInError};
 use raft_core::storage::{Write, WriteId, WriteOp};
-use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
+use raft_core::{LogIndex, NodeId, Storage as _};
 use raft_kv::BlockLog;
 use raft_kv::internals::inspect::Inspection;
 use raft_kv::internals::{HostDirectory, repair};
@@ -46,13 +46,13 @@ pub(crate) async fn stand_in(inbox: Inbox, files: BlockFiles) {
             _ => continue,
         };
         // The notices of the server name the members that a minority waits for.
-        if !founding.members.is_quorum(|id| founding.present.iter().any(|server| server.id == id)) {
+        if !founding.has_majority(|_| true) {
             continue;
         }
 
         let neighbours = Neighbours { options: inbox.options().clone(), files: files.clone() };
         let span = Span::current();
-        match spawn_blocking(move || span.in_scope(|| neighbours.advance(founding))).await {
+        match spawn_blocking(move || span.in_scope(|| neighbours.advance(&founding))).await {
             Ok(Ok(proposal)) => drop(inbox.inspect(|server| server.stand_in(proposal)).await),
             Ok(Err(cause)) => {
                 let reason = Some(cause.to_string());
@@ -90,57 +90,36 @@ struct AbsentServer {
 
 impl Neighbours {
     /// Makes the promises that are due on the disks of absent servers, and returns the proposal that counts them.
-    fn advance(&self, StalledFounding { members, present, proposal }: StalledFounding) -> Result<Proposal, Cause> {
-        let is_beside = |id| present.iter().any(|server| server.id == id && self.has_disk_of(server));
-        if !members.is_quorum(is_beside) {
-            return Err("the running servers keep their files in different directories".into());
+    fn advance(&self, founding: &StalledFounding) -> Result<Proposal, Cause> {
+        let apart = "the running servers keep their files in different directories";
+        if !founding.has_majority(|server| self.has_disk_of(server)) {
+            return Err(apart.into());
         }
         // A server that starts now finds its own directory locked, and waits for this lock instead of failing.
         let lock = File::create(self.files.dir.with_file_name(LOCK_NAME))?;
         lock.lock()?;
 
-        // Once a disk has promised a proposal, no other one can succeed.
-        let mut proposal = match proposal {
-            Some(proposal) if proposal.promised() > 0 => proposal,
-            _ => self.propose(&members, &present)?,
+        let visit = |id, visit: DiskVisit<'_>| match visit {
+            DiskVisit::Report { may_create } => Ok(self.open(id, may_create)?.report),
+            DiskVisit::Promise(proposal) => self.open(id, false)?.promise(proposal),
         };
-        while let Some((id, disk)) = proposal.next_disk()
-            && !present.iter().any(|server| server.disk == disk)
-        {
-            self.open(id, false)?.promise(&mut proposal)?;
-        }
-        Ok(proposal)
-    }
-
-    /// Proposes the disks of the servers that are `present`, and those in the directories of the other members.
-    fn propose(&self, members: &Configuration, present: &[EmptyServer]) -> Result<Proposal, Cause> {
-        let reports = self.reports(members.voters(), present)?;
-        let absent = members.voters().iter().find(|id| present.iter().all(|server| server.id != **id));
-        match Proposal::new(members.clone(), ListSource::InitialMembers, &reports) {
+        let has_disk = |id| self.dir_of(id).is_some_and(|dir| dir.exists());
+        founding.stand_in(has_disk, visit).map_err(|error| match error {
+            StandInError::NoMajority => apart.into(),
+            StandInError::Disk(cause) => cause,
             // These refusals advise the operator to delete all directories. But an absent server may keep data elsewhere,
             // and a present one may have founded a cluster since its report.
-            Err(InitRefusal::OtherPromise(id) | InitRefusal::OtherLineage(id)) => {
-                let advice = absent.map(|absent| format!(": start server {absent}")).unwrap_or_default();
-                Err(format!("server {id} was part of an earlier start with other disks{advice}").into())
+            StandInError::Refused(InitRefusal::OtherPromise(id) | InitRefusal::OtherLineage(id)) => {
+                let advice =
+                    founding.absent().next().map(|absent| format!(": start server {absent}")).unwrap_or_default();
+                format!("server {id} was part of an earlier start with other disks{advice}").into()
             }
-            proposal => Ok(proposal?),
-        }
-    }
-
-    /// Returns the reports of all members: those that are `present`, and those in the directories of the others.
-    fn reports(&self, members: &[NodeId], present: &[EmptyServer]) -> Result<Vec<EmptyServer>, Cause> {
-        let mut absent: Vec<NodeId> = members.to_vec();
-        absent.retain(|id| present.iter().all(|server| server.id != *id));
-        // The existing directories come first, so that none is created in vain.
-        absent.sort_by_key(|id| !self.dir_of(*id).is_some_and(|dir| dir.exists()));
-
-        let mut reports = present.to_vec();
-        for id in absent {
-            // No earlier promise or lineage can name a new disk.
-            let may_create = reports.iter().all(EmptyServer::is_unused);
-            reports.push(self.open(id, may_create)?.report);
-        }
-        Ok(reports)
+            StandInError::Refused(refusal) => refusal.into(),
+            StandInError::OtherPromise(id) => {
+                let dir = self.dir_of(id).unwrap_or_default();
+                format!("{} has another disk or promise: start server {id}", dir.display()).into()
+            }
+        })
     }
 
     /// Whether the directory for this server has the disk that it has reported.
@@ -190,8 +169,8 @@ impl Neighbours {
 }
 
 impl AbsentServer {
-    /// Stores this disk's promise unless it has made it before, and counts it once it is durable.
-    fn promise(mut self, proposal: &mut Proposal) -> Result<(), Cause> {
+    /// Stores this disk's promise unless it has made it before, and returns its report once that is durable.
+    fn promise(mut self, proposal: &Proposal) -> Result<EmptyServer, Cause> {
         let EmptyServer { id, disk, .. } = self.report;
         if let Some(promise) = proposal.promise_of(&self.report) {
             let write = WriteId(1);
@@ -204,12 +183,7 @@ impl AbsentServer {
         }
 
         let listed = self.log.snapshot_meta()?.configuration.voters().to_vec();
-        let before = proposal.promised();
-        proposal.count_promises(&EmptyServer::new(id, disk, self.log.hard_state()?, listed)?);
-        if proposal.promised() == before {
-            return Err(format!("{} has another disk or promise: start server {id}", self.files.dir.display()).into());
-        }
-        Ok(())
+        Ok(EmptyServer::new(id, disk, self.log.hard_state()?, listed)?)
     }
 }
 

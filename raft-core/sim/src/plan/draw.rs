@@ -171,12 +171,14 @@ impl RunPlan {
         self.shape.steady.is_some() || is_only_hang
     }
 
-    /// Some plans also have the events of a normal day: broken connections, planned restarts and backups.
+    /// Some plans also have the events of a normal day: broken connections, planned restarts, backups and
+    /// elections that the application starts.
     fn add_routine_events(&mut self, rng: &mut Rng) {
         if !self.faults.is_empty() && chance(rng, 300) {
-            self.add_some(rng, |target, rng| match rng.random_range(0..4) {
+            self.add_some(rng, |target, rng| match rng.random_range(0..5) {
                 0 => InjectedFault::PlannedRestart { target, down: down(rng) },
                 1 => InjectedFault::Backup { target },
+                2 => InjectedFault::Campaign { target },
                 _ => InjectedFault::Disconnect { target, is_refused: chance(rng, 300) },
             });
         }

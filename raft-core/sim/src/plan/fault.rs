@@ -165,6 +165,8 @@ pub enum InjectedFault {
     Backup { target: FaultTarget },
     /// The migration fails in the next dry run of the server, after it has changed the state.
     FailedDryRun { target: FaultTarget },
+    /// The application tells the server to start an election now.
+    Campaign { target: FaultTarget },
 }
 
 /// The part of the world that a fault affects.
@@ -224,6 +226,7 @@ impl InjectedFault {
             Self::Snapshot { .. } | Self::NextSnapshot { .. } => "snapshot",
             Self::PlannedRestart { .. } => "planned restart",
             Self::Backup { .. } => "backup",
+            Self::Campaign { .. } => "campaign",
         }
     }
 
@@ -280,7 +283,8 @@ impl InjectedFault {
             | Self::Snapshot { .. }
             | Self::NextSnapshot { .. }
             | Self::Disconnect { .. }
-            | Self::Backup { .. } => None,
+            | Self::Backup { .. }
+            | Self::Campaign { .. } => None,
         }
     }
 
@@ -324,7 +328,8 @@ impl InjectedFault {
             | Self::NextSnapshot { .. }
             | Self::PlannedRestart { .. }
             | Self::RollingReplacement { .. }
-            | Self::Backup { .. } => FaultCategory::Operator,
+            | Self::Backup { .. }
+            | Self::Campaign { .. } => FaultCategory::Operator,
             Self::WipedMajority { .. } | Self::ForcedRecovery { .. } | Self::Restore { .. } => FaultCategory::Disaster,
         }
     }
@@ -364,7 +369,8 @@ impl InjectedFault {
             | Self::NextSnapshot { target }
             | Self::Disconnect { target, .. }
             | Self::PlannedRestart { target, .. }
-            | Self::Backup { target } => Some(*target),
+            | Self::Backup { target }
+            | Self::Campaign { target } => Some(*target),
             Self::Partition { .. } | Self::Chain { .. } | Self::Clog { .. } | Self::Detour { .. } => None,
             Self::Membership { .. } | Self::Transfer { .. } | Self::HandOver | Self::RollingReplacement { .. } => None,
         }

@@ -75,6 +75,7 @@ impl fmt::Display for InjectedFault {
             Self::Disconnect { target, .. } => write!(f, "the connections of {target} break"),
             Self::PlannedRestart { target, .. } => write!(f, "the operator restarts {target} if it may be stopped"),
             Self::Backup { target } => write!(f, "the operator begins a backup of {target}"),
+            Self::Campaign { target } => write!(f, "{target} is told to start an election"),
             Self::HandOver => f.write_str("the leader is asked to transfer leadership"),
             Self::Snapshot { target } => write!(f, "the operator requests a snapshot of {target}"),
             Self::NextSnapshot { target } => {

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::error::InitRefusal;
-use raft_core::internals::{EmptyServer, ListSource, Proposal, StalledFounding};
+use raft_core::internals::{DiskVisit, EmptyServer};
 use raft_core::storage::{Incarnation, LineageId, Write, WriteId, WriteOp};
 use raft_core::{LogIndex, NodeId, Storage};
 
@@ -202,10 +202,10 @@ impl<S: Storage> World<'_, S> {
         let Some(process) = self.servers.process_mut(id).filter(|process| process.held.is_none()) else {
             return Ok(());
         };
-        let Some(proposal) = process.replica.node().stalled_founding().and_then(|it| self.promise_for_absent(it))
-        else {
-            return Ok(());
-        };
+        let Some(founding) = process.replica.node().stalled_founding() else { return Ok(()) };
+        // A simulated disk exists from the beginning.
+        let visit = |id, visit: DiskVisit<'_>| self.visit_disk(id, visit).ok_or(());
+        let Ok(proposal) = founding.stand_in(|_| true, visit) else { return Ok(()) };
         if let Some(process) = self.servers.process_mut(id) {
             process.replica.stand_in(proposal);
         }
@@ -213,35 +213,9 @@ impl<S: Storage> World<'_, S> {
         self.after_input(id)
     }
 
-    /// Returns the proposal with the promises that are due on the disks of stopped founders. `None` if one prevents it.
-    fn promise_for_absent(
-        &mut self,
-        StalledFounding { members, present, proposal }: StalledFounding,
-    ) -> Option<Proposal> {
-        let is_present = |id| present.iter().any(|server| server.id == id);
-        if !members.is_quorum(is_present) {
-            return None;
-        }
-        let mut reports = present.clone();
-        for id in members.voters().iter().filter(|id| !is_present(**id)) {
-            reports.push(self.visit_disk(*id, None)?);
-        }
-        let begun = proposal.filter(|proposal| proposal.promised() > 0);
-        let mut proposal = begun.or_else(|| Proposal::new(members, ListSource::InitialMembers, &reports).ok())?;
-        while let Some((id, _)) = proposal.next_disk().filter(|(id, _)| !is_present(*id)) {
-            let before = proposal.promised();
-            let report = self.visit_disk(id, Some(&proposal))?;
-            proposal.count_promises(&report);
-            if proposal.promised() == before {
-                return None;
-            }
-        }
-        Some(proposal)
-    }
-
-    /// Opens the disk of a stopped server, lets it promise `proposal` if that is due, and returns its report. `None` if
+    /// Opens the disk of a stopped server, does the work of the `visit`, and returns its report. `None` if
     /// the server runs, or if the disk has a log or a fault.
-    fn visit_disk(&mut self, id: NodeId, proposal: Option<&Proposal>) -> Option<EmptyServer> {
+    fn visit_disk(&mut self, id: NodeId, visit: DiskVisit<'_>) -> Option<EmptyServer> {
         let server = self.servers.get(id).filter(|server| server.disk_fails_until.is_none() && !self.is_open(id))?;
         let disk = server.incarnation;
         let mut storage = self.open_storage(id).ok()?;
@@ -249,7 +223,9 @@ impl<S: Storage> World<'_, S> {
         let mut stored = storage.hard_state().ok()?;
         let is_empty = storage.last_index() == LogIndex(0);
         let report = EmptyServer::new(id, disk, stored, listed.clone()).ok().filter(|_| is_empty);
-        if let Some(promise) = proposal.zip(report).and_then(|(proposal, report)| proposal.promise_of(&report)) {
+        if let DiskVisit::Promise(proposal) = visit
+            && let Some(promise) = report.and_then(|report| proposal.promise_of(&report))
+        {
             storage.write(Write { id: WriteId(1), op: WriteOp::HardState(promise) }).ok()?;
             self.oracle.changed_offline(id);
             *self.faults.entry("promise by a stand-in").or_default() += 1;

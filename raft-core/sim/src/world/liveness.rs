@@ -150,6 +150,7 @@ impl OpenRequests {
         for request in self.open.values_mut().filter(|request| request.waited_ticks < self.election_ticks) {
             let is_operator = matches!(request.kind, RequestKind::Change(_) | RequestKind::DryRun);
             request.is_cancelled |= match request.patience {
+                Patience::Endless => false,
                 _ if !has_faults => is_operator,
                 Patience::CancelAfter(time) => request.accepted_at + time.as_duration() <= now,
                 _ => false,

@@ -53,18 +53,8 @@ use crate::types::config::Config;
 use crate::types::founding::{EmptyServer, InitRefusal, ListSource, Proposal};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
+use crate::types::stand_in::StalledFounding;
 use crate::types::{Entry, LogIndex, NodeId, Payload, Term};
-
-/// A founding that only waits for servers which don't respond. See [`Node::stalled_founding`].
-#[derive(Clone, Debug)]
-pub struct StalledFounding {
-    /// The initial members.
-    pub members: Configuration,
-    /// The reports of those that respond, including this server.
-    pub present: Vec<EmptyServer>,
-    /// The proposal that this server holds.
-    pub proposal: Option<Proposal>,
-}
 
 impl<S: Storage> Node<S> {
     /// Returns the state of a founding that has waited for [`discovery_ticks`](crate::Config::discovery_ticks), if the

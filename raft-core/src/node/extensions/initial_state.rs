@@ -34,9 +34,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Whether this server may write its initial state to a log that has none.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn may_write_initial_state(&self) -> bool {
+    pub(crate) fn may_write_initial_state(&self) -> bool {
         // Servers without incarnations don't exchange their hashes.
         let is_uncompared = !self.identity.incarnation.is_known();
         let agrees = |id| id == self.config.id || self.peers.had_same_initial_state(id);
@@ -44,9 +42,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Whether this peer was given a different initial state, according to its last greeting.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn has_other_initial_state(&self, peer: NodeId) -> bool {
+    pub(crate) fn has_other_initial_state(&self, peer: NodeId) -> bool {
         self.peers.has_other_initial_state(peer)
     }
 }

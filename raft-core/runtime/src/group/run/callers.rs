@@ -82,7 +82,7 @@ impl<S: Storage + 'static> Run<S> {
 
     /// Cancels the requests whose callers have left, and ends the overdue ones that are still in the inbox.
     pub(super) fn tick_callers(&mut self) {
-        self.callers.initial_state_conflict = self.initial_state_conflict();
+        self.callers.initial_state_conflict = self.inputs.initial_state.conflict(self.replica.node());
         let Self { shared, replica, callers, .. } = self;
         replica.accept(self.now, Input::Cancel(&|request| callers.has_left(request)));
 
@@ -129,7 +129,7 @@ impl<S: Storage + 'static> Run<S> {
             (Caller::Read(caller), outcome) => self.callers.fail(caller, self.error(outcome)),
             (Caller::Operator(caller), outcome) => caller.finish(Err(self.error(outcome))),
             // `inputs.rs` looks for the initial state in the state machine, and submits it again after the next tick.
-            (Caller::InitialState, _) => self.inputs.record_initial_reply(),
+            (Caller::InitialState, _) => self.inputs.initial_state.record_reply(),
         }
     }
 

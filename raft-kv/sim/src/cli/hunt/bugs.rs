@@ -949,8 +949,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.expire_requests(&|_| true);", ""),
         SeededBug::new("DeferredWriteOvertaken", "C9")
             .effect("A small write passes an earlier one that waits for room: writes apply out of order.")
-            .in_file("raft-core/runtime/src/group/run/inputs.rs")
-            .replace("!self.inputs.has_deferred && self.has_room_for(write)", "self.has_room_for(write)")
+            .in_file("raft-core/src/intake.rs")
+            .replace("!self.has_deferred && has_room(write)", "has_room(write)")
             .noticed_on_virtual_time(),
     ];
     bugs.extend([founding::first_start(), founding::vacancies(), founding::old_copies()].into_iter().flatten());

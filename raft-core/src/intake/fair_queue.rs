@@ -1,6 +1,6 @@
 //! Orders the writes for which the replica has no room yet, so that no client can crowd out the others (fault P8).
 //!
-//! In the order of arrival, one client with many costly writes would delay everybody. So `group/run/inputs.rs` puts the
+//! In the order of arrival, one client with many costly writes would delay everybody. So `intake.rs` puts the
 //! waiting writes here, each with its *cost*: the replica's estimate of its work and its size. The queue has two
 //! levels:
 //!
@@ -12,16 +12,17 @@
 //! which advances by the cost of each write that leaves it. The class with the earliest time goes next.
 //!
 //! So a client gains nothing from a long pipeline. With many connections it gains only within a class: a cheap write
-//! never waits for more than a few costly ones. [Urgent](raft_core::machine::CommandNeeds::is_urgent) writes have lanes
+//! never waits for more than a few costly ones. Urgent writes have lanes
 //! and a class of their own.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::mem::take;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use core::mem::take;
 
 /// The waiting writes of one group.
 ///
 /// Invariant: no lane is empty, and each is in the `round_robin` of one class.
-pub(crate) struct FairQueue<T> {
+pub struct FairQueue<T> {
     /// Each write with its cost.
     lanes: BTreeMap<Lane, VecDeque<(u64, T)>>,
     /// By the logarithm of the cost to base 4. `None` is the urgent class. So of two classes with the same `start`, the
@@ -33,10 +34,11 @@ pub(crate) struct FairQueue<T> {
 
 /// Identifies a sequence of writes that keep their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Lane {
+pub struct Lane {
     /// `None` for the callers in this process.
-    pub(crate) client: Option<u64>,
-    pub(crate) is_urgent: bool,
+    pub client: Option<u64>,
+    /// Whether its writes may overtake the client's other ones.
+    pub is_urgent: bool,
 }
 
 /// The lanes whose first writes have similar costs.
@@ -55,12 +57,14 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether no write is waiting.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.lanes.is_empty()
     }
 
     /// Adds a write at the end of its lane.
-    pub(crate) fn push(&mut self, lane: Lane, cost: u64, write: T) {
+    pub(super) fn push(&mut self, lane: Lane, cost: u64, write: T) {
         let writes = self.lanes.entry(lane).or_default();
         writes.push_back((cost, write));
         // A new lane is in no class yet.
@@ -70,7 +74,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes the next write, if it `fits`. No other one overtakes it: cheap writes would starve a costly one.
-    pub(crate) fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<T> {
+    pub(super) fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<T> {
         let waiting_classes = self.classes.values_mut().filter(|class| !class.round_robin.is_empty());
         let class = waiting_classes.min_by_key(|class| class.start)?;
         let lane = *class.round_robin.front()?;
@@ -85,7 +89,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Returns the write with this number in a lane. The numbers must ascend within a lane.
-    pub(crate) fn find_mut(&mut self, lane: Lane, number: u64, number_of: impl Fn(&T) -> u64) -> Option<&mut T> {
+    pub fn find_mut(&mut self, lane: Lane, number: u64, number_of: impl Fn(&T) -> u64) -> Option<&mut T> {
         let writes = self.lanes.get_mut(&lane)?;
         let position = writes.binary_search_by_key(&number, |(_, write)| number_of(write)).ok()?;
         writes.get_mut(position).map(|(_, write)| write)
@@ -93,7 +97,7 @@ impl<T> FairQueue<T> {
 
     /// Removes and returns the writes that meet `is_removed`. A lane keeps its place, unless it now belongs to another
     /// class.
-    pub(crate) fn remove_if(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
+    pub fn remove_if(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
         let mut removed = Vec::new();
         for writes in self.lanes.values_mut() {
             // This runs at each tick and seldom finds a write, so it rebuilds only the lanes that change.
@@ -147,6 +151,8 @@ impl Lane {
 
 #[cfg(test)]
 mod tests {
+    use alloc::string::String;
+
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -157,7 +163,7 @@ mod tests {
     }
 
     fn pop(queue: &mut FairQueue<char>, count: usize) -> String {
-        std::iter::from_fn(|| queue.pop_if(|_| true)).take(count).collect()
+        core::iter::from_fn(|| queue.pop_if(|_| true)).take(count).collect()
     }
 
     #[test]
@@ -219,7 +225,7 @@ mod tests {
                 queue.remove_if(Option::is_none);
                 taken.extend(queue.pop_if(|_| true).map(Option::unwrap));
             }
-            taken.extend(std::iter::from_fn(|| queue.pop_if(|_| true)).map(Option::unwrap));
+            taken.extend(core::iter::from_fn(|| queue.pop_if(|_| true)).map(Option::unwrap));
             // This sort is stable, so it keeps the order within a lane.
             taken.sort_by_key(|(lane, _)| *lane);
             expected.sort();
