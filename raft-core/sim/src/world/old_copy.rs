@@ -55,6 +55,8 @@ pub(super) struct RestoredServer {
 struct RestoredProcess {
     boot_id: u64,
     ticks: u32,
+    /// The ticks since it knows its cluster. A copy from before `init` has nobody to ask until then.
+    ticks_with_lineage: u32,
     asked: BTreeSet<NodeId>,
     greeted_by: BTreeSet<NodeId>,
     is_informed: bool,
@@ -171,7 +173,7 @@ impl<S: Storage> World<'_, S> {
         if let Some(restored) = &mut self.restored
             && restored.id == message.from
             && message.body.asks_for_greeting()
-            && restored.process.ticks < self.plan.shape.election_ticks
+            && restored.process.ticks_with_lineage < self.plan.shape.election_ticks
         {
             restored.process.asked.insert(message.to);
         }
@@ -195,7 +197,10 @@ impl<S: Storage> World<'_, S> {
             *process = RestoredProcess { boot_id: server.boot_id, ..RestoredProcess::default() };
         }
         match input {
-            ServerInput::Tick => process.ticks += 1,
+            ServerInput::Tick => {
+                process.ticks += 1;
+                process.ticks_with_lineage += u32::from(status.lineage.is_known());
+            }
             ServerInput::Message(message) if let Body::Greeting(greeting) = &message.body => {
                 process.greeted_by.insert(message.from);
                 process.is_informed |= greeting.committed >= restored.committed;
