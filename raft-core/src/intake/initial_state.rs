@@ -30,7 +30,7 @@ enum Progress {
     Answered,
 }
 
-/// What an event loop does with the waiting requests.
+/// The event loop's next action for the waiting requests.
 #[derive(Debug, PartialEq, Eq)]
 pub enum InitialStep {
     /// It passes them to the replica.

@@ -13,7 +13,7 @@ use crate::types::event::Event;
 use crate::types::message::cluster_request::{Content, Token};
 use crate::types::notice::Notice;
 
-/// What the parts have asked for, and the router hasn't done yet.
+/// The pending effects of all parts.
 #[derive(Debug)]
 pub(super) struct Effects {
     pub(super) messages: Vec<Outgoing>,

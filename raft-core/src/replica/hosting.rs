@@ -18,7 +18,7 @@ use activity::Activity;
 
 mod activity;
 
-/// What a host needs to know about one replica.
+/// The budgets and the activity of one replica on its host.
 #[derive(Debug)]
 pub(crate) struct Hosting {
     /// The undivided budgets, from which each new share is computed.

@@ -20,7 +20,7 @@ pub enum Output {
     Stop(StopStep),
 }
 
-/// What an event loop needs to know about a replica, besides its outputs. Unlike a [`Status`](crate::status::Status),
+/// The values that an event loop reads from a replica after each poll. Unlike a [`Status`](crate::status::Status),
 /// it allocates nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct LoopStatus {

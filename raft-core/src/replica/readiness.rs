@@ -38,7 +38,7 @@ pub(super) struct ReadinessMonitor {
     write_monitor: WriteMonitor,
 }
 
-/// What may keep the state machine from serving clients, however current it is.
+/// The conditions under which even a current state machine serves no clients.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hindrances {
     /// Whether it waits for an operator after a panic.

@@ -78,7 +78,7 @@ pub(super) struct LoadedState {
     pub(super) applied_bytes: usize,
 }
 
-/// What the state machine is doing, as far as it matters for a snapshot.
+/// The state machine's status, from which the timing of a snapshot follows.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MachineState {
     pub(super) usage: MachineUsage,

@@ -1,4 +1,4 @@
-//! What a replica is told at its start about the earlier runs of its process.
+//! The supervisor's inputs to a starting replica, mostly about its earlier runs.
 
 use crate::traits::state_machine::CheckCommand;
 use crate::types::LogIndex;

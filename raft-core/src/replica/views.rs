@@ -1,4 +1,4 @@
-//! What the router computes from several parts: the views for callers, and the values that one part needs from others.
+//! The values that combine several parts: the views for callers, and the inputs of each part.
 
 use core::time::Duration;
 
@@ -56,7 +56,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// What the runtime needs to know after a poll.
+    /// The status for the runtime, after a poll.
     #[must_use]
     #[doc(hidden)]
     #[inline]

@@ -50,7 +50,7 @@ pub(super) struct Panics {
     reports: PanicReports,
 }
 
-/// What a blocked server does next.
+/// The next action of a blocked server.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PanicProgress {
     /// It continues to apply entries.

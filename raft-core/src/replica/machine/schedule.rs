@@ -33,7 +33,7 @@ pub(super) enum WaitingWork {
     Restore(Box<SnapshotMeta>),
 }
 
-/// What the rest of the server expects of the next task.
+/// The inputs from other parts for scheduling the next task.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::replica) struct Demand {
     pub(in crate::replica) uptime: Duration,

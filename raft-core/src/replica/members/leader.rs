@@ -36,7 +36,7 @@ pub(super) struct Changes {
     deferred: Option<(Term, MembershipChange)>,
 }
 
-/// What a leader does with an attempt whose change is possible.
+/// The leader's decision on an attempt whose change is valid.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::replica) enum Judgement {
     /// It begins the change now.
