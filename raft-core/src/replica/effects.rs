@@ -66,9 +66,11 @@ impl Effects {
         self.events.push_back(event);
     }
 
-    /// Passes a fault to the node, which must halt before it handles any other event.
+    /// Passes a fault to the node, which must halt before it handles any other event. Earlier faults stay in front,
+    /// because they may have caused this one.
     pub(super) fn halt_node(&mut self, fault: impl Into<Event>) {
-        self.events.push_front(fault.into());
+        let is_fault = |event: &&Event| matches!(event, Event::WriteFailed(_) | Event::MachineFailed(_));
+        self.events.insert(self.events.iter().take_while(is_fault).count(), fault.into());
     }
 
     pub(super) fn reply(&mut self, request: RequestId, outcome: Outcome) {
@@ -86,3 +88,19 @@ impl Effects {
 
 /// Bounds the memory if the caller takes no notices. The oldest one is dropped.
 const NOTICES_MAX: usize = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::error::StorageError;
+
+    #[test]
+    fn faults_overtake_other_events_but_not_each_other() {
+        let failed = |what: &str| Event::WriteFailed(StorageError::Io { what: what.into() });
+        let mut effects = Effects::new(1);
+        effects.tell_node(Event::Tick);
+        effects.halt_node(failed("the cause"));
+        effects.halt_node(failed("the next write"));
+        assert_eq!(effects.events, [failed("the cause"), failed("the next write"), Event::Tick]);
+    }
+}

@@ -2,7 +2,7 @@
 //! node, and orders the follow-ups of each event that concerns several parts.
 //!
 //! An action may cause another event: `Persist` may cause `WriteFailed`. Such events wait until all actions of the
-//! current step are performed.
+//! current step are performed. A fault then comes before the other events.
 
 use super::Replica;
 use super::founding;

@@ -253,9 +253,9 @@ fn v2_a_learner_can_be_added_before_it_runs() {
 }
 
 #[test]
-fn v2_several_learners_can_be_added_together_before_they_run() {
+fn v2_many_learners_can_be_added_together_before_they_run_and_each_is_asked() {
     let mut servers = activated();
-    let learners = [4, 5, 6];
+    let learners: [u64; 20] = std::array::from_fn(|number| number as u64 + 4);
     let change = MembershipChange {
         voters: [1, 2, 3].map(NodeId).into(),
         learners: learners.map(NodeId).into(),
@@ -263,6 +263,9 @@ fn v2_several_learners_can_be_added_together_before_they_run() {
         addresses: learners.map(|id| (NodeId(id), address(id))).into(),
     };
     assert_eq!(servers.call(2, ClusterRequest::SetMembers(change)), Outcome::Done);
+    for server in servers.running.values_mut() {
+        assert_eq!(server.transport_mut().unaddressed.range(NodeId(4)..).next(), None);
+    }
 }
 
 #[test]
