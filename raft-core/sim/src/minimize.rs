@@ -262,6 +262,7 @@ fn simpler_forms(fault: &InjectedFault) -> Vec<InjectedFault> {
             vec![InjectedFault::LostFiles { target: *target, down: *down, torn: false }]
         }
         InjectedFault::BitRot { target, down }
+        | InjectedFault::LostEntries { target, down }
         | InjectedFault::LostFiles { target, down, torn: false }
         | InjectedFault::FailedWrite { target, down } => {
             vec![InjectedFault::Crash { target: *target, down: *down }]

@@ -120,6 +120,9 @@ pub enum InjectedFault {
     /// Bits, a sector or a page of a file change, except for the last unsealed writes. If the server does not start, the
     /// operator replaces the disk.
     BitRot { target: FaultTarget, down: Time },
+    /// The log loses up to three ranges of entries, but still proves the server's vote and its last entry. The server
+    /// fetches the entries from the others, or resets its disk if none has them.
+    LostEntries { target: FaultTarget, down: Time },
     /// The server loses all files and restarts with an empty disk.
     LostFiles {
         target: FaultTarget,
@@ -211,6 +214,7 @@ impl InjectedFault {
             Self::LackingResources { .. } => "lacking resources",
             Self::FullDisk { .. } => "full disk",
             Self::BitRot { .. } => "bit rot",
+            Self::LostEntries { .. } => "lost entries",
             Self::LostFiles { .. } => "lost files",
             Self::OldCopy { .. } => "old copy",
             Self::ForeignLeader { .. } => "foreign leader",
@@ -251,6 +255,7 @@ impl InjectedFault {
             | Self::Rollback { down: lasts, .. }
             | Self::FailedWrite { down: lasts, .. }
             | Self::BitRot { down: lasts, .. }
+            | Self::LostEntries { down: lasts, .. }
             | Self::LostFiles { down: lasts, .. }
             | Self::OldCopy { age: lasts, .. }
             | Self::ForeignLeader { down: lasts, .. }
@@ -319,6 +324,7 @@ impl InjectedFault {
             | Self::LackingResources { .. }
             | Self::FullDisk { .. }
             | Self::BitRot { .. }
+            | Self::LostEntries { .. }
             | Self::LostFiles { .. } => FaultCategory::Disk,
             Self::Membership { .. }
             | Self::Transfer { .. }
@@ -358,6 +364,7 @@ impl InjectedFault {
             | Self::LackingResources { target, .. }
             | Self::FullDisk { target, .. }
             | Self::BitRot { target, .. }
+            | Self::LostEntries { target, .. }
             | Self::LostFiles { target, .. }
             | Self::OldCopy { target, .. }
             | Self::ForeignLeader { target, .. }

@@ -54,6 +54,7 @@ impl fmt::Display for InjectedFault {
             Self::LackingResources { target, .. } => write!(f, "{target} lacks resources for reads and writes"),
             Self::FullDisk { target, .. } => write!(f, "the disk of {target} is full"),
             Self::BitRot { target, .. } => write!(f, "a file of {target} is damaged"),
+            Self::LostEntries { target, .. } => write!(f, "the log of {target} loses entries"),
             Self::LostFiles { target, torn: false, .. } => write!(f, "{target} loses its files"),
             Self::LostFiles { target, torn: true, .. } => {
                 write!(f, "{target} loses its files, and crashes while it creates new ones")
@@ -75,7 +76,7 @@ impl fmt::Display for InjectedFault {
             Self::Disconnect { target, .. } => write!(f, "the connections of {target} break"),
             Self::PlannedRestart { target, .. } => write!(f, "the operator restarts {target} if it may be stopped"),
             Self::Backup { target } => write!(f, "the operator begins a backup of {target}"),
-            Self::Campaign { target } => write!(f, "{target} is told to start an election"),
+            Self::Campaign { target } => write!(f, "{target} starts an election on request"),
             Self::HandOver => f.write_str("the leader is asked to transfer leadership"),
             Self::Snapshot { target } => write!(f, "the operator requests a snapshot of {target}"),
             Self::NextSnapshot { target } => {

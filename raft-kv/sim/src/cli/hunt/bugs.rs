@@ -13,17 +13,9 @@ pub(crate) struct SeededBug {
     /// The wrong behaviour and its consequence.
     pub(crate) effect: &'static str,
     pub(crate) edits: Vec<Edit>,
-    /// If the bug breaks no rule of the simulator: the test that notices it.
-    pub(crate) test: Option<NoticingTest>,
+    /// If the bug breaks no rule of the simulator: the test in this package's program `it` that notices it.
+    pub(crate) test: Option<&'static str>,
     current_file: &'static str,
-}
-
-/// A test in the program `it` of a package.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct NoticingTest {
-    /// The folder of the package, relative to the root of the repository.
-    pub(crate) package: &'static str,
-    pub(crate) name: &'static str,
 }
 
 /// Replaces `find`, which occurs exactly once in `file`, in the body of a function that is not `const`.
@@ -55,13 +47,7 @@ impl SeededBug {
     }
 
     fn noticed_by(self, name: &'static str) -> Self {
-        Self { test: Some(NoticingTest { package: "raft-kv/sim", name }), ..self }
-    }
-
-    /// The simulator doesn't run the runtime's inbox, which has a random test instead.
-    fn noticed_on_virtual_time(self) -> Self {
-        let name = "random_faults::each_call_ends_with_a_true_and_linearizable_result";
-        Self { test: Some(NoticingTest { package: "raft-core/runtime", name }), ..self }
+        Self { test: Some(name), ..self }
     }
 }
 
@@ -950,8 +936,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("DeferredWriteOvertaken", "C9")
             .effect("A small write passes an earlier one that waits for room: writes apply out of order.")
             .in_file("raft-core/src/intake.rs")
-            .replace("!self.has_deferred && has_room(write)", "has_room(write)")
-            .noticed_on_virtual_time(),
+            .replace("!self.has_deferred && has_room(write)", "has_room(write)"),
     ];
     bugs.extend([founding::first_start(), founding::vacancies(), founding::old_copies()].into_iter().flatten());
     bugs
@@ -987,8 +972,8 @@ mod tests {
     #[test]
     fn the_tests_that_notice_bugs_exist() {
         for test in SEEDED_BUGS.iter().filter_map(|bug| bug.test) {
-            let (module, name) = test.name.rsplit_once("::").unwrap();
-            let file = format!("{}/tests/it/{}.rs", test.package, module.replace("::", "/"));
+            let (module, name) = test.rsplit_once("::").unwrap();
+            let file = format!("raft-kv/sim/tests/it/{}.rs", module.replace("::", "/"));
             let text = std::fs::read_to_string(repository().join(&file)).unwrap_or_default();
             assert!(text.contains(&format!("fn {name}(")), "{file} has no test {name}");
         }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use super::bugs::{NoticingTest, SeededBug};
+use super::bugs::SeededBug;
 use super::search::{BugFound, Search};
 use super::switches;
 
@@ -28,7 +28,7 @@ impl ScratchCopy {
             }
             write_if_changed(&scratch.root.join(file), &contents).map_err(|error| format!("copy {file}: {error}"))?;
         }
-        output(scratch.cargo("build", "raft-kv/sim").arg("--release"))?;
+        output(scratch.cargo("build").arg("--release"))?;
         Ok(scratch)
     }
 
@@ -44,23 +44,23 @@ impl ScratchCopy {
         Search::parse(&output(&mut run)?)
     }
 
-    fn run_test(&self, bug: &SeededBug, NoticingTest { package, name }: NoticingTest) -> Result<Search, String> {
-        let mut run = self.cargo("test", package);
+    fn run_test(&self, bug: &SeededBug, name: &'static str) -> Result<Search, String> {
+        let mut run = self.cargo("test");
         run.args(["--test", "it", "--", "--exact", name]);
         // The sample of a plain `cargo test` has too few seeds to notice a rare bug.
         run.env("PROPTEST_CASES", "128");
         // The test must pass without the bug.
         if !output(run.env_remove(switches::VARIABLE))?.contains("running 1 test") {
-            return Err(format!("{package} has no test {name}"));
+            return Err(format!("the simulator has no test {name}"));
         }
         let with_bug = output(run.env(switches::VARIABLE, bug.name));
         Ok(Search { seeds: 0, finding: with_bug.is_err().then_some(BugFound::Test(name)) })
     }
 
-    /// A command of Cargo for the package in this folder.
-    fn cargo(&self, command: &str, package: &str) -> Command {
+    /// A command of Cargo for the simulator's package.
+    fn cargo(&self, command: &str) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.current_dir(self.root.join(package)).env("CARGO_TARGET_DIR", self.root.join("target"));
+        cargo.current_dir(self.root.join("raft-kv/sim")).env("CARGO_TARGET_DIR", self.root.join("target"));
         cargo.args([command, "--locked", "--quiet"]);
         cargo
     }
