@@ -1,11 +1,11 @@
 //! Empty servers found a cluster with one promise per disk (faults M12, A7).
 
-use raft_core::error::{Fault, InitRefusal};
+use raft_core::error::{Fault, InitRefusal, PeerFault};
 use raft_core::internals::{EmptyServer, Greeting, force_new_cluster};
 use raft_core::message::Body;
 use raft_core::status::{Notice, RoleName};
 use raft_core::storage::{HardState, Incarnation, LineageId};
-use raft_core::{Configuration, Event, MemStorage, NodeId, Storage as _, Term};
+use raft_core::{Configuration, Event, MemStorage, Message, NodeId, Storage as _, Term};
 use raft_suite::internals::Cluster;
 
 use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change};
@@ -208,6 +208,33 @@ fn m12_an_adopted_lineage_is_no_promise() {
 }
 
 #[test]
+fn m12_a_response_to_the_greeting_of_a_lost_disk_does_not_count_for_the_new_one() {
+    for (incarnation, counts) in [(3, true), (30, false)] {
+        let mut cluster = with_data();
+        cluster.crash(3, 0);
+        cluster.tick(3, 1);
+        cluster.network.retain(|message| message.to == NodeId(1));
+        cluster.deliver(0);
+        let response = cluster.network.remove(0);
+        wipe(&mut cluster, 3, incarnation);
+        cluster.step(3, response);
+        assert_eq!(cluster.node(3).lineage().is_known(), counts);
+    }
+}
+
+#[test]
+fn m12_a_server_cannot_report_the_empty_disk_of_another() {
+    let mut cluster = new_cluster(|_| ());
+    cluster.tick(2, 1);
+    let greeting = cluster.network.iter().find(|message| message.to == NodeId(1)).unwrap().clone();
+    cluster.step(1, Message { from: NodeId(3), ..greeting });
+    assert_eq!(
+        notices(&cluster, 1, |_| true),
+        [Notice::MessageDropped { from: NodeId(3), reason: PeerFault::Misrouted }]
+    );
+}
+
+#[test]
 fn m12_a_promise_is_no_lineage() {
     let cluster = with_one_promise();
     assert_eq!((cluster.node(1).lineage(), cluster.term(1)), (LineageId::UNKNOWN, 0));
@@ -344,6 +371,15 @@ fn m12_a_server_that_cannot_greet_does_not_count_as_absent() {
     assert!(cluster.node(1).stalled_founding().is_none());
     cluster.run(1);
     assert!(cluster.node(1).stalled_founding().is_some());
+}
+
+#[test]
+fn n10_nobody_stands_in_for_an_absent_server_while_another_has_another_list() {
+    let mut cluster = new_cluster(|_| ());
+    cluster.down.insert(3);
+    cluster.restart(2, disk(2, 2).into());
+    cluster.run(LONG_WAIT);
+    assert!(cluster.node(1).stalled_founding().is_none());
 }
 
 #[test]

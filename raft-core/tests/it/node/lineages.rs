@@ -5,11 +5,12 @@ use raft_core::error::{InitRefusal, Mismatch, StorageError};
 use raft_core::internals::force_new_cluster;
 use raft_core::status::Notice;
 use raft_core::storage::{Incarnation, LineageId};
-use raft_core::{Action, Configuration, Event, LogIndex, MemStorage, Node, NodeId, Storage};
+use raft_core::{Action, Configuration, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage};
 use raft_suite::internals::Cluster;
 
 use crate::support::cluster::{ELECTION_TIMEOUT, change};
 use crate::support::founders::{DISCOVERY_TICKS, config, disk, new_cluster, notices, wipe, with_data};
+use crate::support::messages::{heartbeat, message, request_vote};
 
 fn force(cluster: &mut Cluster, id: u64) {
     let mut storage = cluster.node(id).storage().clone().crash(0);
@@ -83,6 +84,18 @@ fn an_empty_server_votes_at_once_for_a_candidate_that_has_recorded_its_disk() {
         cluster.run(1);
     }
     assert_eq!(cluster.node(2).leader(), Some(NodeId(3)));
+}
+
+#[test]
+fn m10_an_empty_disk_that_the_cluster_has_recorded_does_not_count_as_lost() {
+    for (incarnation, is_replaced) in [(2, false), (20, true)] {
+        let mut cluster = with_data();
+        cluster.down.insert(1);
+        cluster.crash(3, 0);
+        wipe(&mut cluster, 2, incarnation);
+        cluster.run(1);
+        assert_eq!(cluster.node(2).status().is_replaced, is_replaced);
+    }
 }
 
 #[test]
@@ -178,6 +191,19 @@ fn m13_an_empty_server_joins_the_new_lineage_although_it_has_met_the_old_one() {
     assert_eq!(cluster.applied, [["x", &recovery()]; 3]);
     assert_eq!(cluster.node(2).configuration().voters().len(), 3);
     assert_eq!(cluster.node(2).lineage(), LineageId(77));
+}
+
+#[test]
+fn m13_an_empty_server_gives_up_its_lineage_only_for_a_leader_that_adds_it() {
+    let mut cluster = with_data();
+    wipe(&mut cluster, 3, 30);
+    cluster.run(5);
+    let own = cluster.node(1).lineage();
+    let other = LineageId(77);
+    for (body, named, expected) in [(request_vote((2, 3)), 30, own), (heartbeat(0), 3, own), (heartbeat(0), 0, other)] {
+        cluster.step(3, Message { lineage: other, to_incarnation: Incarnation(named), ..message(2, 3, 9, body) });
+        assert_eq!(cluster.node(3).lineage(), expected, "disk {named}");
+    }
 }
 
 #[test]

@@ -2,12 +2,14 @@
 
 use raft_core::error::InitRefusal;
 use raft_core::status::{Notice, RoleName};
-use raft_core::storage::{HardState, Incarnation, LineageId, WriteOp};
-use raft_core::{Action, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Term};
+use raft_core::storage::{HardState, Incarnation, LineageId, Snapshot, WriteOp};
+use raft_core::{Action, Configuration, Entry, LogIndex, MemStorage, Message, NodeId, Payload, Term};
 use raft_suite::internals::{Cluster, all_entries};
 
 use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
 use crate::support::founders::{DISCOVERY_TICKS, config, disk, notices, votes_of_3};
+use crate::support::messages::{heartbeat, message};
+use crate::support::single_node::{SingleNode, meta};
 
 /// The id that release 0.4.0 gives a lineage whose first configuration records the disks 1 and 2.
 const LINEAGE: LineageId = LineageId(0xbcd9_dbb4_9673_066b);
@@ -105,4 +107,14 @@ fn an_unfinished_first_start_of_release_0_4_0_waits_and_reports_why() {
         let blocked = notices(&cluster, 1, |notice| matches!(notice, Notice::FoundingBlocked(_)));
         assert_eq!(blocked[0], Notice::FoundingBlocked(InitRefusal::UnfinishedStart(NodeId(1))), "{length} entries");
     }
+}
+
+#[test]
+fn m13_committed_entries_without_an_id_are_not_discarded_for_another_lineage() {
+    let hard_state = HardState { current_term: Term(1), ..HardState::default() };
+    let snapshot = Snapshot { meta: meta(2, 1), state: "state".into() };
+    let mut solo = SingleNode::new(config(1), disk(3, 1).with_snapshot(hard_state, snapshot).unwrap());
+    solo.step(Message { lineage: LINEAGE, ..message(2, 1, 2, heartbeat(0)) });
+    let status = solo.node.status();
+    assert_eq!((status.lineage, status.last_index, status.fault), (LineageId::UNKNOWN, LogIndex(2), None));
 }

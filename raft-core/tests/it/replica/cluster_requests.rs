@@ -3,11 +3,12 @@
 use raft_core::config::MembershipChange;
 use raft_core::error::{InitRefusal, Obstacle, PeerFault, Refusal, RejoinDelay, StartError};
 use raft_core::message::Body;
-use raft_core::replica::{ClusterRequest, Limits, Outcome};
+use raft_core::replica::{ClusterRequest, Limits, Outcome, RequestId};
 use raft_core::status::{MemberRole, Notice, Readiness, RoleName};
 use raft_core::storage::{FormerMembership, Incarnation, LineageId};
 use raft_core::{Config, Configuration, MemStorage, Message, NodeId, Replica, Storage as _, Term};
 
+use crate::support::messages::{heartbeat_response, message};
 use crate::support::servers::{Servers, add, address, empty_storage, transfer};
 use crate::support::sum::Sum;
 
@@ -128,19 +129,155 @@ fn a_delayed_copy_does_not_undo_a_later_change() {
     assert_eq!((after.term, after.last_index), (before.term, before.last_index));
 }
 
-#[test]
-fn a_retry_does_not_undo_a_later_change() {
-    let mut servers = Servers::new();
-    let request = servers.request(2, add(4));
-    // The origin receives the version, but not that the change has begun.
+/// Requests a change on server 2, which receives the leader's version, but no later response.
+fn request_without_responses(servers: &mut Servers, change: ClusterRequest) -> RequestId {
+    let request = servers.request(2, change);
     for from in [2, 1] {
         servers[from].transport_mut().split_off(0).into_iter().for_each(|sent| servers.deliver(sent));
     }
     servers.deaf.push(2);
+    request
+}
+
+#[test]
+fn a_retry_does_not_undo_a_later_change() {
+    let mut servers = Servers::new();
+    let request = request_without_responses(&mut servers, add(4));
     servers.run(5);
     assert_eq!(servers.call(3, remove(4)), Outcome::Done);
     servers.deaf.clear();
     assert_eq!((servers.outcome(request), servers.members(1)), (Outcome::Unknown, "1,2,3".into()));
+}
+
+/// Begins with the learner 4, and makes both changes. The origin of the first one doesn't learn that it has begun.
+fn overtaken(first: ClusterRequest, later: ClusterRequest) -> (Servers, RequestId) {
+    let mut servers = Servers::new();
+    servers.join(4);
+    assert_eq!(servers.call(1, add_learner(4)), Outcome::Done);
+    let request = request_without_responses(&mut servers, first);
+    servers.run(20);
+    assert_ne!(servers.members(1), "1,2,3, learners 4");
+    assert_eq!(servers.call(1, later), Outcome::Done);
+    (servers, request)
+}
+
+fn compact(servers: &mut Servers) {
+    servers.running.values_mut().for_each(|server| server.create_snapshot());
+    servers.settle();
+}
+
+#[test]
+fn no_kind_of_retry_undoes_a_later_change_whether_or_not_the_log_still_has_it() {
+    for is_compacted in [false, true] {
+        for (first, later) in [
+            (remove(4), add_learner(4)),
+            (ClusterRequest::Promote { id: NodeId(4) }, add_learner(4)),
+            (add_learner(3), add(3)),
+        ] {
+            let (mut servers, request) = overtaken(first, later);
+            if is_compacted {
+                compact(&mut servers);
+            }
+            servers.deaf.clear();
+            assert_eq!((servers.outcome(request), servers.members(1)), (Outcome::Unknown, "1,2,3, learners 4".into()));
+        }
+    }
+}
+
+#[test]
+fn a_retry_does_not_undo_a_removal_that_the_next_leader_has_compacted() {
+    let (mut servers, request) = overtaken(add(4), remove(4));
+    compact(&mut servers);
+    assert_eq!(servers.call(1, transfer(Some(3))), Outcome::Done);
+    servers.deaf.clear();
+    assert_eq!((servers.outcome(request), servers.members(3)), (Outcome::Unknown, "1,2,3".into()));
+}
+
+/// Server 1 begins a change while it's cut off, and its callers give up. The next leader lacks that change.
+fn lose_change(servers: &mut Servers, change: ClusterRequest) {
+    servers.cut = Some(1);
+    servers.request(1, change);
+    servers.settle();
+    assert_ne!(servers[1].node().configuration(), servers[2].node().configuration());
+    servers[1].cancel(|_| true);
+    servers.run_only(&[2, 3], 60);
+    servers.cut = None;
+    servers.converge();
+}
+
+#[test]
+fn a_leader_does_not_resume_an_addition_that_it_has_deferred_in_an_earlier_term() {
+    let mut servers = Servers::new();
+    servers.request(1, add(4));
+    servers.run(20);
+    lose_change(&mut servers, add_learner(5));
+    assert_eq!([remove(4), transfer(Some(1))].map(|change| servers.call(2, change)), [Outcome::Done, Outcome::Done]);
+    servers.run(20);
+    assert_eq!(servers.members(1), "1,2,3");
+}
+
+fn move_3() -> ClusterRequest {
+    ClusterRequest::AddVoter { id: NodeId(3), address: "moved".into() }
+}
+
+fn address_of_3(servers: &Servers, on: u64) -> String {
+    servers[on].peers()[&NodeId(3)].address.clone()
+}
+
+#[test]
+fn m11_an_added_address_replaces_the_listed_one_also_after_a_restart() {
+    let mut servers = Servers::new();
+    servers.stop(3);
+    assert_eq!(servers.call(1, move_3()), Outcome::Done);
+    servers.converge();
+    assert_eq!([1, 2].map(|on| address_of_3(&servers, on)), ["moved"; 2]);
+    servers.restart(2);
+    assert_eq!(address_of_3(&servers, 2), "moved");
+}
+
+#[test]
+fn m11_a_retry_does_not_undo_a_later_change_of_a_voters_address() {
+    let mut servers = Servers::new();
+    let request = request_without_responses(&mut servers, move_3());
+    servers.run(5);
+    assert_eq!(address_of_3(&servers, 1), "moved");
+    assert_eq!(servers.call(1, add(3)), Outcome::Done);
+    servers.deaf.clear();
+    assert_eq!((servers.outcome(request), address_of_3(&servers, 1)), (Outcome::Unknown, address(3)));
+}
+
+#[test]
+fn m11_an_address_that_was_never_committed_is_forgotten() {
+    let mut servers = Servers::new();
+    lose_change(&mut servers, move_3());
+    assert_eq!(address_of_3(&servers, 1), address(3));
+}
+
+#[test]
+fn a_removal_is_not_done_before_it_is_committed() {
+    let mut servers = Servers::new();
+    servers.is_lost = |message| matches!(message.body, Body::AppendEntries(_));
+    let request = servers.request(2, remove(3));
+    servers.run(100);
+    assert_eq!(servers.outcomes.get(&request), None);
+    servers.is_lost = |_| false;
+    assert_eq!((servers.outcome(request), servers.members(2)), (Outcome::Done, "1,2".into()));
+}
+
+#[test]
+fn a_transfer_to_any_voter_is_not_done_while_the_leader_stays() {
+    let mut servers = Servers::new();
+    servers.is_lost = |message| matches!(message.body, Body::TimeoutNow);
+    assert_eq!((servers.call(2, transfer(None)), servers.leader()), (Outcome::Unknown, 1));
+}
+
+#[test]
+fn cancelling_a_request_ends_no_other() {
+    let mut servers = Servers::new();
+    let [cancelled, kept] = [4, 5].map(|id| servers.request(2, add(id)));
+    servers[2].cancel(|request| request == cancelled);
+    servers.join(5);
+    assert_eq!((servers.outcome(kept), servers.members(2)), (Outcome::Done, "1,2,3,5".into()));
 }
 
 #[test]
@@ -191,6 +328,42 @@ fn a_removed_server_stops_unless_it_is_added_again() {
     assert!(!servers[3].is_removed());
     servers.run(200);
     assert_eq!([1, 2, 3, 4].map(|id| servers[id].is_removed()), [false, false, true, false]);
+}
+
+/// Whether this message tells a server that it's no member.
+fn denies_membership(message: &Message) -> bool {
+    message.to_string().contains("NoMember")
+}
+
+#[test]
+fn m7_a_server_that_was_added_again_may_not_be_deleted_although_it_lacks_that_entry() {
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(1, remove(3)), Outcome::Done);
+    servers.run_until(|servers| servers[3].loop_status().may_be_deleted);
+    let late = servers.sent.iter().find(|message| denies_membership(message)).unwrap().clone();
+
+    servers.is_lost = |message| message.to == NodeId(3) && matches!(message.body, Body::AppendEntries(_));
+    assert_eq!(servers.call(1, add_learner(3)), Outcome::Done);
+    servers.run(200);
+    assert_eq!((servers.role(3, 3), servers[3].loop_status().may_be_deleted), (None, false));
+    servers.deliver(late);
+    assert!(!servers[3].loop_status().may_be_deleted, "the response belongs to an earlier check");
+}
+
+#[test]
+fn m7_a_deposed_leader_cannot_confirm_the_removal_of_a_server_that_was_added_later() {
+    let mut servers = Servers::new();
+    let paused = servers.running.remove(&1).unwrap();
+    servers.join(4);
+    assert_eq!(servers.call(2, add(4)), Outcome::Done);
+    servers.converge();
+    (2..=3).for_each(|id| drop(servers.stop(id)));
+    servers.running.insert(1, paused);
+    // A greeting would show server 1 that it lags.
+    servers.is_lost = |message| message.body.is_greeting();
+    servers.run_only(&[4], 300);
+    assert!(servers.sent.iter().any(denies_membership));
+    assert_eq!((servers.count(4, &Notice::Removed), servers[4].loop_status().may_be_deleted), (0, false));
 }
 
 #[test]
@@ -269,6 +442,15 @@ fn m10_an_empty_disk_waits_if_the_transport_cannot_confirm_its_address() {
 }
 
 #[test]
+fn m10_a_member_that_has_lost_its_disk_cannot_just_be_added_again() {
+    let mut servers = Servers::new();
+    servers.join(3);
+    servers.run(100);
+    assert_eq!([1, 2, 3].map(|id| servers.role(1, id) == Some(MemberRole::Replaced)), [false, false, true]);
+    assert_eq!(servers.call(2, add(3)), Outcome::Refused(Refusal::DiskLost { id: NodeId(3) }));
+}
+
+#[test]
 fn m12_an_empty_server_adopts_the_lineage_from_the_address_of_a_member_with_data() {
     let mut old = Servers::new();
     // A server that campaigns announces its address.
@@ -341,8 +523,8 @@ fn m10_late_responses_of_a_lost_disk_do_not_stop_the_new_one() {
     servers.run_until(|servers| !servers[3].is_rejoining());
 }
 
-#[test]
-fn m10_a_reset_server_whose_request_succeeds_no_longer_counts_as_replaced() {
+/// Resets server 3, and runs until a late response of its lost disk makes it count as replaced. Returns that response.
+fn replaced_by_late_response() -> (Servers, Message) {
     let mut servers = Servers::new();
     let late = reset_with_late_response(&mut servers);
     // The leader challenges the lost disk at the first request of the new one. That request is delayed, so that the
@@ -361,7 +543,22 @@ fn m10_a_reset_server_whose_request_succeeds_no_longer_counts_as_replaced() {
         }
     }
     assert!(servers[3].is_replaced());
+    (servers, late)
+}
 
+#[test]
+fn m10_a_reset_server_no_longer_counts_as_replaced_once_the_lost_disk_fails_its_challenge() {
+    let (mut servers, late) = replaced_by_late_response();
+    for _ in 0..120 {
+        servers.deliver(late.clone());
+        servers.run(1);
+    }
+    assert_eq!((servers[3].is_rejoining(), servers[3].is_replaced()), (true, false));
+}
+
+#[test]
+fn m10_a_reset_server_whose_request_succeeds_no_longer_counts_as_replaced() {
+    let (mut servers, _) = replaced_by_late_response();
     // Without entries, only the outcome of its requests can correct the server before its next check, in 105 ticks.
     servers.is_lost = |message| message.to == NodeId(3) && matches!(message.body, Body::AppendEntries(_));
     servers.run(90);
@@ -489,6 +686,15 @@ fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
     }
     assert_eq!(leader.node().role(), RoleName::Leader);
     assert_eq!(leader.next_notice(), Some(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::TermTooHigh }));
+}
+
+#[test]
+fn n6_a_non_member_does_not_depose_the_leader_by_naming_its_disk() {
+    let mut servers = Servers::new();
+    let node = servers[1].node();
+    let (lineage, settings, to_incarnation) = (node.lineage(), node.settings_digest(), node.status().incarnation);
+    servers.deliver(Message { lineage, settings, to_incarnation, ..message(9, 1, 100, heartbeat_response(0)) });
+    assert_eq!(servers[1].node().role(), RoleName::Leader);
 }
 
 #[test]

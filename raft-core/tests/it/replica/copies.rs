@@ -7,6 +7,7 @@ use raft_core::{MemStorage, NodeId};
 
 use crate::support::cluster::ELECTION_TIMEOUT;
 use crate::support::servers::{Servers, add};
+use crate::support::sum::Sum;
 
 const LONG_WAIT: u32 = 30 * ELECTION_TIMEOUT;
 
@@ -121,6 +122,15 @@ fn d10_an_empty_disk_does_not_stand_for_the_voter_that_a_copy_awaits() {
     servers.start(1, Some(first), |_| ());
     servers.run(LONG_WAIT);
     assert_eq!(servers.increment(2, 1), 3);
+}
+
+#[test]
+fn d10_a_disk_of_another_cluster_does_not_stand_for_the_voter_that_a_copy_awaits() {
+    let mut other = Servers { counter: 100, ..Servers::stopped(|_| Sum::default()) }.started();
+    let (mut servers, _) = restored(&[]);
+    servers.start(1, Some(other.stop(1)), |_| ());
+    servers.run(LONG_WAIT);
+    assert_eq!([2, 3].map(|id| servers[id].status().leader), [None; 2]);
 }
 
 #[test]

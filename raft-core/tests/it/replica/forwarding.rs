@@ -1,14 +1,16 @@
 //! Writes on any server apply exactly once and in the order of the calls.
 
 use raft_core::error::{ConfigError, PeerFault, Refusal, StartError};
-use raft_core::message::Body;
+use raft_core::message::{Body, ForwardResponse};
 use raft_core::replica::{Clients, Input, Limits, Outcome, RequestId};
 use raft_core::status::{Notice, RoleName};
-use raft_core::{Config, MemStorage, Message, NodeId, Replica};
+use raft_core::{Action, Config, LogIndex, MemStorage, Message, NodeId, Replica};
 
 use crate::support::cluster::storage;
+use crate::support::messages::message;
 use crate::support::server::Server;
 use crate::support::servers::{Servers, transfer};
+use crate::support::single_node::{SingleNode, config};
 use crate::support::sum::Sum;
 
 impl Servers {
@@ -205,6 +207,25 @@ fn a_leader_drops_batches_of_other_terms_settings_and_senders() {
     assert!(servers.take_notices(1).contains(&warning));
     servers.deliver_all(&[&good]);
     assert_eq!(servers[1].status().last_index, last_index.next());
+}
+
+#[test]
+fn a_node_passes_a_batch_on_only_if_it_leads_and_the_sender_is_a_member() {
+    let (_, batch) = cluster().forward(1);
+    let passes = |mut solo: SingleNode, from| {
+        let actions = solo.step(message(from, 1, solo.node.current_term().0, batch.body.clone()));
+        actions.iter().any(|action| matches!(action, Action::Forwarded { .. }))
+    };
+    assert_eq!([2, 9].map(|from| passes(SingleNode::leader(config(1), &[]), from)), [true, false]);
+    assert!(!passes(SingleNode::follower(&[1], 1), 3));
+}
+
+#[test]
+fn a_node_passes_on_only_the_confirmations_of_its_leader() {
+    let mut solo = SingleNode::follower(&[1], 1);
+    let response = ForwardResponse { boot_id: 1, since: LogIndex(0), number: 1 };
+    let mut confirm = |from| solo.step(message(from, 1, 2, Body::ForwardResponse(response.into())));
+    assert_eq!((confirm(2), confirm(3)), (vec![Action::ForwardConfirmed(response)], vec![]));
 }
 
 #[test]

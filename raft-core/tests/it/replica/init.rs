@@ -1,13 +1,15 @@
 //! An operator creates a cluster with `init`, usually of servers that all wait to join one.
 
 use raft_core::error::InitRefusal;
+use raft_core::internals::{InitialState, InitialStep};
 use raft_core::message::Body;
+use raft_core::replica::Outcome;
 use raft_core::status::Notice;
 use raft_core::storage::{Incarnation, LineageId};
 use raft_core::{Configuration, Event, LogIndex, MemStorage, Message, NodeId, Storage as _};
 
 use crate::support::cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
-use crate::support::servers::{Servers, address};
+use crate::support::servers::{Servers, address, transfer};
 use crate::support::single_node::{SingleNode, config, install, meta};
 use crate::support::sum::Sum;
 
@@ -282,4 +284,22 @@ fn m12_a_node_checks_an_init_by_itself() {
         (solo.node.status().last_index, solo.node.storage().hard_state().unwrap().promise()),
         (LogIndex(0), None)
     );
+}
+
+#[test]
+fn n10_only_servers_with_the_initial_state_of_a_majority_write_it() {
+    let writers = |servers: &Servers, has_requests| {
+        let step = |id| InitialState::new(Some("state".into())).next_step(&servers[id], || Some(true), has_requests);
+        Vec::from_iter((1..=3).filter(|id| matches!(step(*id), InitialStep::Write(_))))
+    };
+    let mut servers = Servers::new();
+    let storage = servers.stop(3);
+    servers.start(3, Some(storage), |config| config.initial_state_hash = 3);
+    servers.run(ELECTION_TIMEOUT);
+    assert_eq!((writers(&servers, true), writers(&servers, false)), (vec![1, 2], vec![1]));
+
+    // The followers take over from a leader with another state.
+    assert_eq!(servers.call(1, transfer(Some(3))), Outcome::Done);
+    servers.converge();
+    assert_eq!(writers(&servers, false), [1, 2]);
 }

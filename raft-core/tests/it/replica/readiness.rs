@@ -235,6 +235,23 @@ fn p7_a_server_may_be_stopped_only_if_the_others_are_a_quorum_that_has_caught_up
     assert_eq!(check(&mut servers, 2, 2), needs(3));
 }
 
+#[test]
+fn p7_a_voter_whose_disk_is_full_or_nearly_full_does_not_count_although_it_has_caught_up() {
+    for is_full in [true, false] {
+        let mut servers = ready_servers();
+        servers[3].machine().unwrap().has_size.set(true);
+        servers.increment(1, 1);
+        servers.run(100);
+        if is_full {
+            servers[3].storage_mut().is_full = true;
+        } else {
+            servers[3].storage_mut().growth_bytes = 0;
+        }
+        servers.run(5);
+        assert_eq!([2, 3].map(|id| check(&mut servers, id, id)), [needs(3), Outcome::Done], "full: {is_full}");
+    }
+}
+
 fn is_from_2_to_3(message: &Message) -> bool {
     message.from == NodeId(2) && message.to == NodeId(3)
 }

@@ -1,7 +1,7 @@
 //! A cluster can't grow while its only voter would found a second one after losing its disk (fault M12).
 
 use raft_core::config::MembershipChange;
-use raft_core::error::Refusal;
+use raft_core::error::{Refusal, StartError};
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Config, MemStorage, NodeId};
@@ -115,6 +115,32 @@ fn d10_a_copy_from_before_the_cluster_grew_follows_the_leader_that_addresses_it(
     servers.start(1, Some(copy), join_without_list);
     servers.run(10 * ELECTION_TIMEOUT);
     assert_eq!(servers.increment(1, 1), 3);
+}
+
+#[test]
+fn d10_a_copy_from_before_the_cluster_grew_does_not_lead_after_its_server_was_removed() {
+    let (mut servers, copy) = grown();
+    assert_eq!(servers.call(2, ClusterRequest::Remove { id: NodeId(1) }), Outcome::Done);
+    servers.stop(1);
+    servers.run(10 * ELECTION_TIMEOUT);
+    servers.start(1, Some(copy), |_| ());
+    servers.run(10 * ELECTION_TIMEOUT);
+    assert_eq!(servers[1].status().leader, None);
+}
+
+#[test]
+fn m12_a_sole_founder_that_has_met_its_former_cluster_does_not_start_again() {
+    let mut servers = Servers::new();
+    servers.cut = Some(1);
+    servers.start(1, Some(disk(1, 10)), list_only_itself);
+    servers.run_until(|servers| servers[1].status().leader.is_some());
+    servers.cut = None;
+    servers.run_until(|servers| servers[1].is_halted());
+
+    let former = servers[1].former_membership();
+    let storage = servers.stop(1);
+    let started = servers.try_start(1, Some(storage), Sum::default(), |config| config.rejoin = former);
+    assert_eq!(started, Err(StartError::OtherCluster));
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Rolling upgrades of a state machine (faults V1 to V3).
 
 use raft_core::config::MembershipChange;
-use raft_core::error::{DecodeError, Fault, Refusal, RejoinDelay, RestoreError, StartError, UnsupportedVersion};
+use raft_core::error::{
+    DecodeError, Fault, Obstacle, Refusal, RejoinDelay, RestoreError, StartError, UnsupportedVersion,
+};
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader, Versions};
 use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
@@ -183,6 +185,19 @@ fn v2_the_status_names_the_members_that_block_an_activation() {
     servers.start(3, Some(storage), |_| ());
     assert_eq!(servers.outcome(request), Outcome::Done);
     assert_eq!(servers[2].status().upgrade, None);
+}
+
+#[test]
+fn v2_an_activation_is_not_done_before_its_origin_has_migrated() {
+    let mut servers = upgraded(&[1, 2, 3]);
+    assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: Some(1.into()) }), Outcome::Done);
+    servers.run(20);
+    servers.is_lost = |message| message.to.0 == 3 && message.carries_data();
+    let request = servers.request(3, ACTIVATE);
+    servers.run(200);
+    assert_eq!([1, 3].map(|id| servers[id].status().version), [2, 1]);
+    servers[3].cancel(|_| true);
+    assert_eq!(servers.outcome(request), Outcome::Blocked(Obstacle::Migrating { id: NodeId(3), version: 2 }.into()));
 }
 
 #[test]
