@@ -174,8 +174,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn judge(&mut self, from: NodeId, attempt: &Attempt) -> Result<Verdict, Refusal> {
         let plan = self.plan(&attempt.change).inspect_err(|refusal| {
-            for id in self.upgrades.ask_again(&self.node, &attempt.change, *refusal, &mut self.effects) {
-                self.ask_for_versions(id, &attempt.change);
+            for (id, address) in self.upgrades.ask_again(&self.node, &attempt.change, *refusal, &mut self.effects) {
+                self.members.record_new_server(&self.node, id, address);
             }
         })?;
         if let Judgement::Report(verdict) = self.members.judge(&self.node, from, attempt, &plan, &mut self.effects)? {
@@ -198,15 +198,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // The response describes the cluster after this step.
         self.settle();
         Ok(Verdict::Begun)
-    }
-
-    /// Sends the question at once, because the addresses of further new servers may displace this one's.
-    fn ask_for_versions(&mut self, id: NodeId, request: &ClusterRequest) {
-        if let Some(address) = request.address_of_added(id) {
-            self.members.record_new_server(&self.node, id, address);
-        }
-        self.upgrades.ask_for_versions_of(&self.node, id, request, &mut self.effects);
-        self.settle();
     }
 
     /// Returns a plan to which all parts agree, or the reason why the request is impossible now.

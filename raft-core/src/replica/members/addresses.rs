@@ -8,7 +8,7 @@
 //! own. So a server sends its address with each request, and regularly to the servers whose responses it lacks. The
 //! receiver keeps such a *contact* for a while.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -88,6 +88,7 @@ impl Addresses {
     /// Makes a server reachable that a request is about to add.
     pub(super) fn record_new_server(&mut self, node: &Node<impl Storage>, id: NodeId, address: String) {
         let contact = Contact { id, address, added_at: LogIndex(0) };
+        self.contacts.requested.insert(id);
         self.contacts.insert(&contact, false, node.now());
     }
 
@@ -293,6 +294,9 @@ impl Addresses {
 pub(super) struct Contacts {
     /// The contact of each server, with the tick at which it was last confirmed.
     known: BTreeMap<NodeId, (Contact, u64)>,
+    /// The servers that a request is about to add. They don't count towards the limit, because each must be asked for its
+    /// versions.
+    requested: BTreeSet<NodeId>,
     /// The leader at the last tick. Its contact is never dropped.
     leader: Option<NodeId>,
     /// The number of contacts that were inserted or have expired.
@@ -315,8 +319,8 @@ impl Contacts {
         self.known.insert(contact.id, (Contact { added_at, ..contact.clone() }, now));
         self.changes += 1;
 
-        if self.known.len() > CONTACTS_MAX {
-            let others = self.known.iter().filter(|(id, _)| Some(**id) != self.leader);
+        if self.known.len() > CONTACTS_MAX + self.requested.len() {
+            let others = self.known.iter().filter(|(id, _)| Some(**id) != self.leader && !self.requested.contains(id));
             let oldest = others.min_by_key(|(_, (_, confirmed))| *confirmed).map(|(id, _)| *id);
             if let Some(oldest) = oldest {
                 self.known.remove(&oldest);
@@ -339,6 +343,7 @@ impl Contacts {
         }
         let expired = self.known.extract_if(.., |_, (_, confirmed)| now.saturating_sub(*confirmed) >= lifetime);
         self.changes += expired.count() as u64;
+        self.requested.retain(|id| self.known.contains_key(id));
     }
 }
 

@@ -11,6 +11,7 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::iter::once;
 use core::net::SocketAddr;
 
 use super::addresses::Addresses;
@@ -414,7 +415,7 @@ impl Changes {
         }
     }
 
-    /// Whether the configurations after `version` may have moved towards the change, and then away from it.
+    /// Whether the configurations from `version` on may have moved towards the change, and then away from it.
     ///
     /// For example, an earlier copy of the attempt has added a server, and another request has removed it since. To
     /// begin the change again would undo that removal.
@@ -425,7 +426,6 @@ impl Changes {
         version: Version,
     ) -> Result<bool, StorageError> {
         let since = version.configuration_index;
-        let current = node.configuration();
         if node.configuration_index() <= since {
             return Ok(false);
         }
@@ -447,16 +447,17 @@ impl Changes {
             _ => u8::from(is_learner(members)),
         };
 
-        // Compaction may have removed some of the configurations, so the log cannot rule it out. As an exception, a
-        // promotion that a failover has interrupted continues.
-        let is_interrupted = steps_done(current) > 0 && version.term < node.current_term();
-        if node.log().snapshot_index() > since && !is_interrupted {
+        // Compaction may have removed some of the configurations, so the log cannot rule it out.
+        if node.log().snapshot_index() > since {
             return Ok(true);
         }
 
         // If the count ever decreases, another change has undone a step.
-        let later = node.storage().configurations()?.into_iter().filter(|(index, _)| *index > since);
-        Ok(!later.map(|(_, members)| steps_done(&members)).is_sorted())
+        let mut logged = node.storage().configurations()?;
+        let later = logged.split_off(logged.partition_point(|(index, _)| *index <= since));
+        let first = logged.pop().map_or(node.storage().snapshot_meta()?.configuration, |(_, members)| members);
+        let all = once(first).chain(later.into_iter().map(|(_, members)| members));
+        Ok(!all.map(|members| steps_done(&members)).is_sorted())
     }
 
     /// Returns the role of a member, or `None` for a non-member. Only the leader can tell that a member is catching up,

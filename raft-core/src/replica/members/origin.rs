@@ -168,6 +168,14 @@ impl OpenRequest {
             }
             Verdict::Begun => {
                 self.begun_in = Some(term);
+                // A new voter may catch up for longer than the log keeps its entries. The next leader need only check
+                // the configurations from here on.
+                if matches!(self.attempt.change, ClusterRequest::AddVoter { .. } | ClusterRequest::Promote { .. })
+                    && index <= response.commit_index
+                    && let Some(version) = &mut self.attempt.version
+                {
+                    version.configuration_index = version.configuration_index.max(response.commit_index);
+                }
                 Next::Wait
             }
             // The change may have been made and then undone by another one, so it must not begin again.

@@ -13,6 +13,7 @@
 //! its files.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -233,15 +234,15 @@ impl Upgrades {
     }
 
     /// Makes sure that the retry of a request finds a new report, if the request was refused for the versions or the
-    /// state of a server. Returns the servers to [ask for their versions](Self::ask_for_versions_of).
+    /// state of a server. Returns the servers that it has asked and that the request adds, with their addresses.
     pub(in crate::replica) fn ask_again(
         &mut self,
         node: &Node<impl Storage>,
         request: &ClusterRequest,
         refusal: Refusal,
         effects: &mut Effects,
-    ) -> Vec<NodeId> {
-        let mut unknown = Vec::new();
+    ) -> Vec<(NodeId, String)> {
+        let mut newcomers = Vec::new();
         match refusal {
             // The operator may upgrade the new member before its report expires.
             Refusal::UnsupportedVersion { id, .. } if request.address_of_added(id).is_some() => {
@@ -249,34 +250,36 @@ impl Upgrades {
             }
             // The refusal names only the first of the new servers. The waits for all of them must run together.
             Refusal::UnknownVersions { .. } if let ClusterRequest::SetMembers(change) = request => {
-                let named = change.voters.iter().chain(&change.learners);
-                unknown.extend(named.filter(|id| !node.configuration().is_member(**id)));
+                for id in change.voters.iter().chain(&change.learners) {
+                    if !node.configuration().is_member(*id) {
+                        newcomers.extend(self.ask_for_versions_of(node, *id, request, effects));
+                    }
+                }
             }
-            Refusal::UnknownVersions { id } => unknown.push(id),
+            Refusal::UnknownVersions { id } => newcomers.extend(self.ask_for_versions_of(node, id, request, effects)),
             Refusal::UnknownState { .. } => self.ask_for_whole_digests(node, effects),
             _ => {}
         }
-        unknown
+        newcomers
     }
 
-    /// Asks a member, or a server that `request` adds, for its versions.
-    pub(in crate::replica) fn ask_for_versions_of(
+    /// Asks a member, or a server that `request` adds. Returns the latter with its address, which only the request has.
+    fn ask_for_versions_of(
         &mut self,
         node: &Node<impl Storage>,
         id: NodeId,
         request: &ClusterRequest,
         effects: &mut Effects,
-    ) {
+    ) -> Option<(NodeId, String)> {
         effects.send_with_address(id, node.id(), Content::AskVersions);
-        if request.address_of_added(id).is_none() {
-            return;
-        }
+        let address = request.address_of_added(id)?;
         // The time of the first question tells `check_new_member` when to stop waiting.
         let now = node.now();
         let asked = &mut self.versions.asked;
         if asked.len() < REPORTS_MAX || asked.contains_key(&id) {
             asked.entry(id).or_insert(now..now).end = now;
         }
+        Some((id, address))
     }
 
     /// Checks that the active version is certain. It is not while the log may have an activation that is not applied

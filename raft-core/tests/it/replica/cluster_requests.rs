@@ -67,10 +67,13 @@ fn an_impossible_request_is_refused_with_its_reason() {
 }
 
 #[test]
-fn an_addition_continues_after_a_failover() {
+fn an_addition_continues_after_a_compaction_and_a_failover() {
     let mut servers = Servers::new();
     let request = servers.request(2, add(4));
     servers.run(10);
+    servers.increment(1, 3);
+    compact(&mut servers);
+    servers.run(5);
     assert_eq!(servers.role(1, 4), Some(MemberRole::CatchingUp));
     servers.stop(1);
     servers.join(4);
@@ -164,6 +167,15 @@ fn overtaken(first: ClusterRequest, later: ClusterRequest) -> (Servers, RequestI
 fn compact(servers: &mut Servers) {
     servers.running.values_mut().for_each(|server| server.create_snapshot());
     servers.settle();
+}
+
+#[test]
+fn a_retry_does_not_undo_a_demotion_after_a_compaction_and_a_failover() {
+    let (mut servers, request) = overtaken(ClusterRequest::Promote { id: NodeId(4) }, add_learner(4));
+    compact(&mut servers);
+    assert_eq!(servers.call(1, transfer(Some(3))), Outcome::Done);
+    servers.deaf.clear();
+    assert_eq!((servers.outcome(request), servers.members(3)), (Outcome::Unknown, "1,2,3, learners 4".into()));
 }
 
 #[test]

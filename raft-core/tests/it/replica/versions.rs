@@ -277,10 +277,11 @@ fn v2_many_learners_can_be_added_together_before_they_run_and_each_is_asked() {
         catch_up: true,
         addresses: learners.map(|id| (NodeId(id), address(id))).into(),
     };
-    assert_eq!(servers.call(2, ClusterRequest::SetMembers(change)), Outcome::Done);
-    for server in servers.running.values_mut() {
-        assert_eq!(server.transport_mut().unaddressed.range(NodeId(4)..).next(), None);
-    }
+    let request = servers.request(2, ClusterRequest::SetMembers(change));
+    servers.run(CONNECTING_TICKS / 2);
+    let peers = servers[servers.leader()].peers();
+    assert!(learners.iter().all(|id| peers.contains_key(&NodeId(*id))), "the transport can't connect: {peers:?}");
+    assert_eq!(servers.outcome(request), Outcome::Done);
 }
 
 #[test]
