@@ -146,8 +146,8 @@ def run(*command):
     return result.stdout
 
 
-def http_json(port, path, body, method="POST"):
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_SECONDS)) as connection:
+def http_json(port, path, body, method="POST", timeout=DEADLINE_SECONDS):
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)) as connection:
         connection.request(method, path, json.dumps(body), {"Content-Type": "application/json"})
         response = connection.getresponse()
         if response.status != 200:

@@ -6,7 +6,7 @@ import json
 import os
 import time
 
-from .imitation import slow_disk, slow_link
+from .imitation import SlowLink, slow_disk
 from .processes import Servers, http_json, run, timed
 from .results import CPU, P99, RATE
 from .systems import find_program
@@ -26,12 +26,14 @@ class Store(Servers):
     sync_ms = None
 
     @functools.cached_property
+    def links(self) -> dict[int, SlowLink]:
+        """The slow link to each founder. The first use starts them."""
+        return {id: self.enter_context(SlowLink(self.base_port + id, self.round_trip_ms)) for id in self.founders}
+
+    @property
     def addresses(self):
-        """The addresses at which the founders reach each other. The first use starts the slow links."""
-        ports = {id: self.base_port + id for id in self.founders}
-        if self.round_trip_ms:
-            ports = {id: self.enter_context(slow_link(port, self.round_trip_ms)) for id, port in ports.items()}
-        return {id: f"127.0.0.1:{port}" for id, port in ports.items()}
+        """The addresses at which the founders reach each other."""
+        return {id: f"127.0.0.1:{self.links[id].port if self.round_trip_ms else self.base_port + id}" for id in self.founders}
 
     def command(self, id):
         disk = slow_disk(self.sync_ms) if self.sync_ms else []

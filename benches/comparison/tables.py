@@ -33,13 +33,14 @@ def of_columns(results, columns):
 
 def of_builds(results):
     """One line per row and unit, with the median and the range of each build."""
+    builds = dict.fromkeys(build for row, unit in results.cells() for build in results.rows[row][unit])
     lines = []
     for row, unit in results.cells():
-        medians = results.medians(row, unit)
-        cells = [number(medians[build]) + spread(runs) for build, runs in results.rows[row][unit].items()]
+        medians, runs = results.medians(row, unit), results.rows[row][unit]
+        cells = [number(medians[build]) + spread(runs[build]) if build in runs else "" for build in builds]
         first, *others = medians.values()
         lines.append([row, unit, *cells, ", ".join(f"{ratio(other, first):.2f}" for other in others)])
-    return markdown(["", "unit", *medians, "relative to the first"], lines)
+    return markdown(["", "unit", *builds, "relative to the first"], lines)
 
 
 def spread(values):

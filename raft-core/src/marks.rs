@@ -72,6 +72,9 @@ marks! {
     LeaderProtected "A vote request with a higher term is ignored, because there is an active leader (E11)."
 
     PreVoteLate "A pre-vote response arrives after its round has ended (E7)."
+    SuccessionBegun "A follower starts a pre-vote early, because its leader has stopped (E16)."
+    SuccessorAccepted "A survivor gives up its early pre-vote for that of a better one (E16)."
+    SuccessorAsksAgain "The best survivor repeats its early pre-vote, because a worse one has begun its own (E16)."
     VoteGranted "A vote is granted."
     ElectionLost "A candidate can no longer reach a quorum."
 

@@ -34,6 +34,7 @@ use crate::types::settings::{OwnSettings, SharedSettings};
 use crate::types::{Digest, Entry, Incarnation, LineageId, LogIndex, NodeId, Term, WriteId};
 use extensions::founding::FOUNDING_TERM;
 use extensions::slow_link::SlowTransfers;
+use extensions::succession::Succession;
 use state::configurations::Configurations;
 use state::disk_identity::{DiskIdentity, HandledMessage, ReplacementReport};
 use state::disk_latency::DiskLatency;
@@ -114,6 +115,8 @@ pub struct Node<S> {
     rng: ChaCha8Rng,
     /// Whether the caller has asked for an election that could not begin yet.
     is_campaign_due: bool,
+    /// `Some` while this server replaces a leader that has stopped (`succession.rs`).
+    succession: Option<Succession>,
     /// Tick before which this server does not vote, because a leader's lease may rely on it (`lease.rs`).
     lease_promise_end: u64,
     /// Tick before which this server asks its leader to announce each commit: see [`Event::SetWatched`].
@@ -209,6 +212,7 @@ impl<S: Storage> Node<S> {
             election_elapsed: 0,
             randomized_election_timeout: 0,
             is_campaign_due: false,
+            succession: None,
             lease_promise_end: 0,
             // A node counts as watched until its caller reports otherwise.
             watched_until: u64::MAX,
@@ -346,6 +350,7 @@ impl<S: Storage> Node<S> {
             Event::RestoreFailed(index) => self.on_restore_failed(index),
             Event::TicksSkipped(count) => self.on_ticks_skipped(count),
             Event::Unreachable(peer) => self.on_unreachable(peer),
+            Event::PeerStopped(peer) => self.on_peer_stopped(peer)?,
             Event::Receiving(peer) => self.on_receiving(peer),
             Event::PeerCannotGreet => self.prolong_discovery(),
             Event::SetLimits { max_uncommitted_bytes, cache_bytes, tail_bytes } => {
@@ -419,7 +424,10 @@ impl<S: Storage> Node<S> {
             // A leader's message first makes this server its follower. That fails if the term has another leader, which
             // only a faulty server can cause. The message is then dropped.
             _ if body.is_from_leader() && !self.follow(from) => {}
-            Body::PreVote(request) => self.on_pre_vote(from, request),
+            Body::PreVote(request) => {
+                self.rank_successor(from, &request)?;
+                self.on_pre_vote(from, request);
+            }
             Body::PreVoteResponse(response) => self.on_pre_vote_response(from, response)?,
             Body::RequestVote(request) => self.on_request_vote(from, request),
             Body::RequestVoteResponse(response) => self.on_request_vote_response(from, response)?,

@@ -10,7 +10,7 @@ use crate::error::TcpError;
 mod lookup;
 mod race;
 
-pub(crate) use lookup::refresh;
+pub(crate) use lookup::{lookup, refresh};
 pub(crate) use race::{ATTEMPT_DELAY, connect_tcp, first_success, probe_addresses};
 
 /// Returns the port of an address `HOST:PORT`. The host is a name, an IPv4 address, or an IPv6 address in brackets. A

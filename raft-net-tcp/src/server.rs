@@ -58,6 +58,7 @@ mod pending_request;
 mod requests;
 mod service;
 mod status;
+mod stopped_peers;
 mod thread_choice;
 mod transport;
 mod tunnel;

@@ -15,13 +15,29 @@ from ..processes import run
 @contextlib.contextmanager
 def slow_link(port, round_trip_ms):
     """Yields a port that leads to `port`, with half of this delay in each direction."""
-    one_way_us = round(round_trip_ms * 1000 / 2)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        with subprocess.Popen([compiled("slow_link"), str(one_way_us), str(port)], stdin=listener) as relay:
-            try:
-                yield listener.getsockname()[1]
-            finally:
-                relay.kill()
+    with SlowLink(port, round_trip_ms) as link:
+        yield link.port
+
+
+class SlowLink(contextlib.AbstractContextManager):
+    """A relay from `self.port` to `target`. While it's stopped, its port refuses connections."""
+
+    def __init__(self, target: int, round_trip_ms: float) -> None:
+        self.command = [compiled("slow_link"), str(round(round_trip_ms * 1000 / 2)), str(target)]
+        self.port = 0
+        self.start()
+
+    def start(self) -> None:
+        with socket.create_server(("127.0.0.1", self.port)) as listener:
+            self.port = listener.getsockname()[1]
+            self.relay = subprocess.Popen(self.command, stdin=listener)
+
+    def stop(self) -> None:
+        self.relay.kill()
+        self.relay.wait()
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
 
 def slow_disk(sync_ms):

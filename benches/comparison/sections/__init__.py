@@ -3,12 +3,13 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import bulk, chain, distances, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis, sqlite
+from . import bulk, chain, distances, failover, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis, sqlite
 from . import streams, threads, training, watch_memory
 
 # The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
 SERVER = "-p raftkv --features etcd --bin raftkv"
 LOAD_GENERATORS = "-p raft-benches --example load --example light_load"
+GROUPS = "-p raft-benches --example groups"
 
 
 @dataclass
@@ -52,10 +53,10 @@ PAGE_SECTIONS = by_name(
     Section("chain", chain.measure, 120),
     Section("profile", profile.measure, 200, runs=5, peers=profile.peers),
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
-    Section("failover", grpc.failover, 25),
+    Section("failover", failover.measure, 600, runs=1, peers=grpc.peers, has_peers_beside_builds=True, builds=(SERVER, GROUPS)),
     Section("sqlite", sqlite.measure, 90, runs=1, builds=("-p raft-benches --features sqlite --example sqlite_server",)),
-    Section("group-costs", groups.costs, 70, runs=1, builds=("-p raft-benches --example groups",)),
-    Section("group-failures", groups.failures, 70, runs=1, builds=("-p raft-benches --example groups",)),
+    Section("group-costs", groups.costs, 70, runs=1, builds=(GROUPS,)),
+    Section("group-failures", groups.failures, 70, runs=1, builds=(GROUPS,)),
 )
 # `profile` needs the long build of .ci/pgo first.
 DEFAULT_SECTIONS = [name for name in PAGE_SECTIONS if name != "profile"]

@@ -1,7 +1,7 @@
 """The store, through etcd's API."""
 
 from ..imitation import slow_link
-from ..processes import Failure, timed
+from ..processes import Failure
 from ..results import JOIN, MEMORY, P50, P99, PUT_RATE, RATE, RESTART, counted
 from ..stores import OurStore, encoded, store
 from ..systems import installed
@@ -115,17 +115,6 @@ def long_link(system):
         if "received a snapshot" not in cluster.log(4):
             raise Failure(f"the new server has received no snapshot. The log of the leader:\n{cluster.log(cluster.leader())}")
         yield f"a snapshot of {megabytes:g} MB, with a round trip of 100 ms", {"MB per second": megabytes / seconds}
-
-
-def failover(system):
-    with store(system) as cluster:
-        for _ in range(system.scaled(7)):
-            cluster.settle()
-            leader = cluster.leader()
-            follower = cluster.follower()
-            cluster.kill(leader)
-            yield "from `kill -9` of the leader to the next write through a follower", {"seconds": timed(lambda: cluster.write_marker(follower))}
-            cluster.start(leader)
 
 
 def contents(cluster):

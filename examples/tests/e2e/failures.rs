@@ -16,6 +16,22 @@ use tokio::time::timeout;
 use crate::support::{Cluster, DEADLINE, Process, random_below, wait_for, wait_until};
 
 #[test]
+fn e16_a_killed_leader_is_replaced_although_the_timers_of_the_others_outlast_the_client() {
+    let mut cluster = Cluster::start(3);
+    cluster.client(1, &["put 'key' 1"]).ok();
+    for id in [2, 3] {
+        cluster.own_options.insert(id, vec!["--election-timeout-ms=60000".into()]);
+        cluster.kill(id);
+        cluster.start_server(id);
+    }
+    cluster.client(1, &["--timeout=60s", "put 'key' 2"]).ok();
+    wait_until("the followers to be ready", || cluster.client(9, &["stoppable", "1"]).status.success());
+    cluster.kill(1);
+    cluster.client(1, &["--timeout=30s", "put 'key' 3"]).ok();
+    assert_eq!(cluster.client(1, &["get 'key'"]).ok()["value"], "3");
+}
+
+#[test]
 fn no_write_is_lost_when_all_servers_are_killed_and_restarted() {
     let mut cluster = Cluster::start(3);
     cluster.put_numbers(100, &[]);

@@ -213,6 +213,7 @@ impl RaftOptions {
         let lease = |drift| LeaderLease::new(self.ticks(drift).saturating_add(1).min(ELECTION_TICKS));
         let own = address.map(|address| (self.id, address.to_owned()));
         let mut config = Config::new(self.id);
+        config.group = self.group;
         config.tick = self.tick();
         config.election_timeout_ticks = ELECTION_TICKS;
         config.heartbeat_ticks = HEARTBEAT_TICKS;

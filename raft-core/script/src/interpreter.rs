@@ -288,6 +288,7 @@ fn parse_event(name: &str, arguments: &[&str]) -> Result<Event, String> {
         },
         ("transfer", [to]) => Event::TransferLeadership(NodeId(number(to)?)),
         ("resign", []) => Event::ResignLeadership,
+        ("stopped", [peer]) => Event::PeerStopped(NodeId(number(peer)?)),
         ("unreachable", [peer]) => Event::Unreachable(NodeId(number(peer)?)),
         ("fail", [_, ..]) => Event::WriteFailed(StorageError::Io { what: arguments.join(" ") }),
         ("applied", index) => Event::Applied(LogIndex(number_or(index, u64::MAX)?)),

@@ -11,6 +11,7 @@
 //! * `recovery.rs`: a running server helps a peer to repair its damaged storage.
 //! * `slow_link.rs`: a large message on a narrow link causes no election.
 //! * `state_digest.rs`: servers compare their states, to detect one that has diverged.
+//! * `succession.rs`: the followers of a leader whose process has stopped elect another at once.
 
 mod copied_storage;
 mod forwarding;
@@ -23,3 +24,4 @@ mod old_copy;
 pub(crate) mod recovery;
 pub(crate) mod slow_link;
 pub(crate) mod state_digest;
+pub(super) mod succession;

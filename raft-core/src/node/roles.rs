@@ -26,6 +26,7 @@ impl<S: Storage> Node<S> {
             self.current_term = term;
             self.voted_for = None;
             self.hard_state_changed = true;
+            self.succession = None;
             // These messages belong to the old term and still wait for a disk write.
             self.gate.discard_messages();
         }
@@ -49,6 +50,7 @@ impl<S: Storage> Node<S> {
     /// Follows the sender of a leader's message of the current term (Candidates 3, Figure 2). If this term already has
     /// another leader, drops the message and returns `false`: only a faulty server can send it.
     pub(super) fn follow(&mut self, from: NodeId) -> bool {
+        self.succession = None;
         match &mut self.role {
             // The usual case: a message from the known leader, or the first one of this term.
             Role::Follower { leader } if leader.is_none_or(|leader| leader == from) => {
@@ -102,7 +104,12 @@ impl<S: Storage> Node<S> {
     /// Restarts the election timer with a new random timeout, so that servers rarely campaign at the same time (§5.2).
     /// It is between 1 and 1.75 times the configured timeout. This must be much longer than a round trip with its disk
     /// write (§5.6), so it grows with the latency of the disk (fault E15).
+    ///
+    /// The timer keeps running during an early pre-vote, which may fail (`succession.rs`).
     pub(super) fn reset_election_timer(&mut self) {
+        if self.succession.is_some() {
+            return;
+        }
         let shortest = self.disk.timeout(self.config.election_timeout_ticks);
         let spread = (shortest.saturating_mul(3) / 4).saturating_sub(1);
         self.election_elapsed = 0;

@@ -40,7 +40,7 @@ pub(super) struct Callers {
     slots: Slab<Slot>,
     /// The reads that will share the next confirmation.
     unconfirmed: Vec<Caller>,
-    /// The reads whose confirmation has failed. They are repeated after the next tick.
+    /// The reads whose confirmation has failed. They are repeated after the next tick, or under the next leader.
     refused: Vec<Caller>,
     /// The requests whose condition each tick checks.
     waiting: Vec<(Caller, Condition)>,
@@ -165,7 +165,7 @@ impl Caller {
 impl Callers {
     /// Whether a request with this deadline would end now.
     pub(super) fn is_overdue(&self, node: &Node<impl Storage>, deadline: Deadline, uptime: Duration) -> bool {
-        deadline.has_passed(uptime, self.time_without_progress(uptime), node.leader().is_some())
+        deadline.has_passed(uptime, self.time_without_progress(uptime), node.expects_leader())
     }
 
     /// Returns one slot for all reads that have arrived since the last call, which share a confirmation.
@@ -187,6 +187,12 @@ impl Callers {
         take(&mut self.waiting)
     }
 
+    /// Lets the next poll repeat the refused reads, because there's a new leader.
+    pub(super) fn repeat_refused_reads(&mut self, uptime: Duration, effects: &mut Effects) {
+        self.answer_all(uptime, effects);
+        self.unconfirmed.append(&mut self.refused);
+    }
+
     /// Selects the requests that are overdue or cancelled.
     pub(super) fn expiry<'a>(
         &self,
@@ -195,7 +201,7 @@ impl Callers {
         uptime: Duration,
     ) -> Expiry<'a> {
         let time_without_progress = self.time_without_progress(uptime);
-        Expiry { uptime, time_without_progress, has_leader: node.leader().is_some(), is_cancelled }
+        Expiry { uptime, time_without_progress, has_leader: node.expects_leader(), is_cancelled }
     }
 
     /// Returns the slots of the selected writes and operations, in order. Only their parts know how far they have got.

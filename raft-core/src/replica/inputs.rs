@@ -51,6 +51,8 @@ pub enum Input<'a, M> {
     Receiving(NodeId),
     /// The transport has lost messages to this peer.
     Unreachable(NodeId),
+    /// This peer's process has ended: see [`Event::PeerStopped`].
+    PeerStopped(NodeId),
     /// A member may have data but cannot respond: see [`Event::PeerCannotGreet`].
     PeerCannotGreet,
     /// A request, which gets exactly one [reply](super::Output::Reply) with this id.
@@ -86,6 +88,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Input::Receiving(_) if self.snapshots.is_dropping_data() => {}
             Input::Receiving(peer) => self.handle(Event::Receiving(peer)),
             Input::Unreachable(peer) => self.unreachable(peer),
+            Input::PeerStopped(peer) => {
+                self.hosting.record_activity();
+                self.handle(Event::PeerStopped(peer));
+            }
             Input::PeerCannotGreet => self.handle(Event::PeerCannotGreet),
             Input::Request(id, deadline, operation) => self.begin_request(Caller { id, deadline }, operation),
             Input::Cancel(is_cancelled) => self.expire_requests(is_cancelled),

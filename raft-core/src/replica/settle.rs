@@ -176,6 +176,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if was_leader {
             self.transport.discard_data();
         }
+        if self.node.leader().is_some() {
+            self.callers.repeat_refused_reads(self.clocks.uptime(), &mut self.effects);
+        }
         self.writes.on_leader_changed();
         self.readiness.reset();
         self.clocks.on_leader_changed();

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use crate::types::error::ConfigError;
 use crate::types::settings::SharedSettings;
-use crate::types::{Incarnation, LineageId, NodeId};
+use crate::types::{GroupId, Incarnation, LineageId, NodeId};
 
 /// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +19,9 @@ use crate::types::{Incarnation, LineageId, NodeId};
 pub struct Config {
     /// This server.
     pub id: NodeId,
+    /// The group of this server, if its host runs several. It decides which voter succeeds a
+    /// [stopped](crate::Event::PeerStopped) leader, so use the same on all members. Default: 0.
+    pub group: GroupId,
     /// The time between two ticks. The protocol only counts them: this converts ticks for the status, the readiness
     /// and the delay of a reset. Default: 20 ms.
     pub tick: Duration,
@@ -182,6 +185,7 @@ impl Config {
             tail_bytes: 64 << 20,
             seed: id.0,
             boot_id: None,
+            group: GroupId(0),
             is_initial_member: true,
             joins_after_loss: false,
             rejoin: None,

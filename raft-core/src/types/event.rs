@@ -77,6 +77,10 @@ pub enum Event {
     RestoreFailed(LogIndex),
     /// The transport has lost messages to this peer.
     Unreachable(NodeId),
+    /// This peer's process has ended: no connection to it remains, and its address refuses a new one. If it was the
+    /// leader, its followers elect another without waiting for their timeouts. The report is optional, and a false one
+    /// can't harm safety.
+    PeerStopped(NodeId),
     /// This server's digest of its state after an entry.
     #[doc(hidden)]
     StateDigested(StateReport),

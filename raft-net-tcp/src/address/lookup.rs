@@ -30,7 +30,7 @@ static LOOKUPS: Mutex<BTreeMap<String, watch::Sender<Lookup>>> = Mutex::new(BTre
 
 /// Resolves `HOST:PORT`. If the name server is slow or fails, returns the previous addresses. They may be outdated, but
 /// the handshake detects a wrong server.
-pub(super) async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
     match address.parse() {
         Ok(address) => Ok(vec![address]),
         Err(_) => lookup_with(address, resolve_by_system).await,

@@ -57,6 +57,8 @@ pub(super) struct LeaderSearch {
     long_transfers: u32,
     started: Instant,
     has_failed_to_connect: bool,
+    /// Whether a server has already failed to respond.
+    has_moved_on: bool,
     has_logged_wait: bool,
 }
 
@@ -153,7 +155,10 @@ impl Client {
 
             self.move_on_from(server, search);
             search.log_long_wait();
-            search.pause().await;
+            // The first server may have been the leader. If it has stopped, the others are already electing a new one.
+            if std::mem::replace(&mut search.has_moved_on, true) {
+                search.pause().await;
+            }
         }
     }
 
@@ -224,7 +229,8 @@ impl Client {
                 }
 
                 if let Some(leader) = leader
-                    && leader != server
+                    // A server names itself if it has won an election while the request waited.
+                    && (leader != server || matches!(refusal, Refusal::NotLeader { .. }))
                 {
                     let is_followed = self.follow_hint(leader, search);
                     if is_followed {
@@ -307,6 +313,7 @@ impl LeaderSearch {
             long_transfers: 0,
             started: Instant::now(),
             has_failed_to_connect: false,
+            has_moved_on: false,
             has_logged_wait: false,
         }
     }

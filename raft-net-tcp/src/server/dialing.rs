@@ -114,7 +114,13 @@ impl Endpoint {
         if self.tcp.options.streams.is_none() {
             refresh(&target.address.address).await?;
         }
-        Ok(self.connect_as(target, Role::Probe).await?.process)
+        self.probe(target.peer, &target.address).await
+    }
+
+    /// Returns the process at an address of `peer`.
+    pub(super) async fn probe(&self, peer: NodeId, address: &PeerAddress) -> Result<u64, HandshakeError> {
+        let target = Target { peer, lane: Lane::Main, address: address.clone() };
+        Ok(self.connect_as(&target, Role::Probe).await?.process)
     }
 
     /// Waits until this server should dial, and returns the role for its hello.

@@ -48,6 +48,10 @@ pub(super) struct Peers {
     /// Wakes the task that continues a flush, and starts the checks of addresses.
     pub(super) waker: Waker,
     pub(super) checks: AddressChecks,
+    /// The peer that was last found to have stopped, and when (`stopped_peers.rs`).
+    pub(super) last_stop: Option<(NodeId, Instant)>,
+    /// The addresses to probe, because the last connection to their server has ended.
+    suspected: BTreeMap<(NodeId, String), PeerAddress>,
     /// The wanted servers, and others while they are connected.
     peers: BTreeMap<NodeId, Peer>,
     wanted: BTreeSet<NodeId>,
@@ -83,6 +87,8 @@ impl Peers {
             cut_links: BTreeSet::new(),
             waker: Waker::noop().clone(),
             checks: AddressChecks::default(),
+            last_stop: None,
+            suspected: BTreeMap::new(),
             peers: BTreeMap::new(),
             wanted: BTreeSet::new(),
             addresses: BTreeMap::new(),
@@ -248,12 +254,32 @@ impl Peers {
         }
 
         if !peer.processes.is_empty() {
-            info!("one of the processes with id {} is disconnected", id.server);
-        } else if *reason == CloseReason::ShuttingDown {
+            return info!("one of the processes with id {} is disconnected", id.server);
+        }
+        let addresses = self.addresses.values().filter_map(|addresses| addresses.get(&id.server));
+        self.suspected.extend(addresses.map(|found| ((id.server, found.address.clone()), found.clone())));
+        self.waker.wake_by_ref();
+        if *reason == CloseReason::ShuttingDown {
             info!("server {} is disconnected: one side shuts down", id.server);
         } else {
             info!("server {} is disconnected: {reason}", id.server);
         }
+    }
+
+    /// Removes and returns an address at which a server may have stopped.
+    pub(super) fn next_suspected(&mut self) -> Option<(NodeId, PeerAddress)> {
+        self.suspected.pop_first().map(|((server, _), address)| (server, address))
+    }
+
+    /// Records that an address of `server` has refused a connection. Returns the groups for which it has stopped.
+    pub(super) fn record_refusal(&mut self, server: NodeId, address: &str) -> Vec<GroupId> {
+        if self.connected().any(|id| id == server) {
+            return Vec::new();
+        }
+        self.last_stop = Some((server, Instant::now()));
+        let uses_address =
+            |addresses: &BTreeMap<NodeId, PeerAddress>| addresses.get(&server).is_some_and(|it| it.address == address);
+        self.addresses.iter().filter(|(_, addresses)| uses_address(addresses)).map(|(group, _)| *group).collect()
     }
 
     /// Removes and returns a loss that must be reported to its groups.
@@ -306,6 +332,8 @@ impl Peers {
 
     /// Begins to close all connections. The next flush sends the reason.
     pub(super) fn close(&mut self, reason: &CloseReason) {
+        // No group is left to learn that a peer has stopped.
+        self.addresses.clear();
         self.peers.values_mut().flat_map(Peer::connections).for_each(|connection| connection.open.close(reason));
     }
 

@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 use super::anonymous::client_ip;
 use super::handshakes::Remote;
 use super::options::TcpOptions;
-use super::service::{ClientService, PlainService, QueryAnswer, ServiceError, ServiceFuture};
+use super::service::{ClientService, PlainService, ServiceError};
 use super::{GroupEndpoint, TcpState};
 use crate::client::connection::{ClientConnection, Identity};
 use crate::link::Link;
@@ -51,6 +51,8 @@ pub(super) struct Requester {
     /// The address and the id of the client, for the log.
     description: String,
     pub(super) service: Rc<dyn ClientService>,
+    /// For the requests that outlive their call. This is cheaper to clone than the endpoint itself.
+    endpoint: Rc<GroupEndpoint>,
     /// The snapshot of the backup that the client is reading.
     backup: Rc<Mutex<BackupSnapshot>>,
 }
@@ -85,6 +87,7 @@ impl GroupEndpoint {
             ip: client_ip(address.ip()),
             service: self.service(client, &description, None),
             description,
+            endpoint: Rc::new(self.clone()),
             backup: Rc::default(),
         }
     }
@@ -130,7 +133,7 @@ impl GroupEndpoint {
             // The requests of all clients.
             RequestBody::Submit(command) => self.start_write(from, number, command, OnFollower::Redirect)?,
             RequestBody::Forward(command) => self.start_write(from, number, command, OnFollower::Forward)?,
-            RequestBody::Query(query) => pending(number, answer_query(from.service.clone().query(&self.inbox, query))),
+            RequestBody::Query(query) => self.start_query(from, number, query),
             RequestBody::Token(token) => {
                 // A service is created for one token, so later requests need a new service.
                 from.service = self.service(from.client, &from.description, Some(token));
@@ -158,7 +161,7 @@ impl GroupEndpoint {
             RequestBody::Reserved14 => immediate(number, ResponseBody::Denied("this request is not supported".into())),
             RequestBody::Scrub => pending(number, scrub(self.inbox.clone())),
             RequestBody::Change { request, timeout } => match self.redirection(OnFollower::Redirect) {
-                Some(refusal) => immediate(number, ResponseBody::Refused(refusal)),
+                Some(refusal) => self.refuse(number, refusal),
                 None => pending(number, self.clone().change(*request, timeout)),
             },
             RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
@@ -184,7 +187,7 @@ impl GroupEndpoint {
         on_follower: OnFollower,
     ) -> Result<PendingResponse, CloseReason> {
         if let Some(refusal) = self.redirection(on_follower) {
-            return Ok(immediate(number, ResponseBody::Refused(refusal)));
+            return Ok(self.refuse(number, refusal));
         }
 
         // A command names the session of a client. Bind it to the certificate, so that no client can write in the
@@ -199,6 +202,28 @@ impl GroupEndpoint {
 
         let command = from.service.command(command);
         Ok(pending(number, self.write(from.writer, command)))
+    }
+
+    fn start_query(&self, from: &Requester, number: u64, query: &[u8]) -> PendingResponse {
+        let answer = from.service.clone().query(&self.inbox, query);
+        let endpoint = from.endpoint.clone();
+        pending(number, async move {
+            Ok(match answer.await {
+                Ok((index, hash, reply)) => ResponseBody::Answered { index, hash, reply },
+                Err(error) => match service_error_response(error) {
+                    // This case is rare and its future is large. The box keeps it out of the future of every query.
+                    ResponseBody::Refused(refusal) => {
+                        ResponseBody::Refused(Box::pin(endpoint.name_successor(refusal)).await)
+                    }
+                    response => response,
+                },
+            })
+        })
+    }
+
+    fn refuse(&self, number: u64, refusal: Refusal) -> PendingResponse {
+        let endpoint = self.clone();
+        pending(number, async move { Ok(ResponseBody::Refused(endpoint.name_successor(refusal).await)) })
     }
 
     /// Returns the refusal that sends the client to another server, or `None` if the request should go to the inbox.
@@ -314,14 +339,6 @@ fn error_response(error: Error) -> ResponseBody {
             None => ResponseBody::Refused(Refusal::Halted),
         },
     }
-}
-
-async fn answer_query(answer: ServiceFuture<QueryAnswer>) -> Result<ResponseBody, Error> {
-    Ok(answer.await.map_or_else(service_error_response, |(index, hash, reply)| ResponseBody::Answered {
-        index,
-        hash,
-        reply,
-    }))
 }
 
 async fn report_status(tcp: Arc<TcpState>, inbox: Inbox) -> Result<ResponseBody, Error> {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use raft_core::config::PeerAddress;
@@ -147,7 +147,7 @@ impl Drop for Dialing {
 impl Endpoint {
     /// Does the work on the connections to servers that the event loop does not trigger. It continues to send when a
     /// full socket accepts more bytes or a delayed message is due, and it sends pings and checks the timeouts. It also
-    /// starts the checks of addresses.
+    /// starts the checks of addresses, and the probes of servers that may have stopped.
     async fn maintain_peers(self) {
         let mut timer = pin!(sleep(Duration::ZERO));
         let mut next_check = Instant::now();
@@ -165,6 +165,9 @@ impl Endpoint {
                 }
 
                 let due = self.flush_peers(&mut peers, now);
+                while let Some((peer, address)) = peers.next_suspected() {
+                    spawn_local(self.clone().report_if_stopped(peer, address));
+                }
                 let wake_at = due.map_or(next_check, |due| due.min(next_check));
                 timer.as_mut().reset(wake_at.into());
                 // A timer that has expired already will not wake this task, so the loop continues in that case.
@@ -179,11 +182,9 @@ impl Endpoint {
     /// Writes to the sockets of all servers, and reports lost messages to their groups. Returns the time at which a
     /// delayed message is due.
     fn flush_peers(&self, peers: &mut Peers, now: Instant) -> Option<Instant> {
-        // A full socket must wake `maintain_peers`, not the task that calls this. Its waker is moved out meanwhile,
-        // because `flush` borrows all of `peers`.
-        let waker = std::mem::replace(&mut peers.waker, Waker::noop().clone());
+        // A full socket must wake `maintain_peers`, not the task that calls this.
+        let waker = peers.waker.clone();
         let due = peers.flush(&mut Context::from_waker(&waker), now);
-        peers.waker = waker;
 
         while let Some((peer, loss)) = peers.next_lost() {
             match loss {

@@ -105,7 +105,7 @@ function withoutLeader(up) {
   const preCandidates = up.filter(server => server.role === 'pre-candidate');
   if (preCandidates.length > 0) {
     return [`${subject(preCandidates, 'asks', 'ask')} for pre-votes.`,
-      `After a timeout, a server becomes a candidate only if ${majority()} would vote for it. This pre-vote is from Ongaro's dissertation (§9.6).`];
+      `A server that has lost its leader becomes a candidate only if ${majority()} would vote for it. This pre-vote is from Ongaro's dissertation (§9.6).`];
   }
   return ['No server that responds is a leader.', 'When the election timer of a voter expires, it asks the others whether they would vote for it.'];
 }

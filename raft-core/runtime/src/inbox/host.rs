@@ -108,6 +108,11 @@ impl HostInbox {
         self.group(group).inspect(|inbox| inbox.unreachable(peer));
     }
 
+    /// See [`Inbox::peer_stopped`]. Call it for each group that uses the address which has refused the connection.
+    pub fn peer_stopped(&self, group: GroupId, peer: NodeId) {
+        self.group(group).inspect(|inbox| inbox.peer_stopped(peer));
+    }
+
     /// The inbox of a group, if it is open. A group that is opened again has a new inbox, so look it up for each request.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<Inbox> {

@@ -350,7 +350,7 @@ const CLOCK_FAULTS: [(usize, DrawFault); 3] = [
     (2, |faults, rng| InjectedFault::Jump { target: faults.target(rng), ticks: pick(rng, &[2, 10, 30, 100]) }),
 ];
 
-const OTHER_FAULTS: [(usize, DrawFault); 20] = [
+const OTHER_FAULTS: [(usize, DrawFault); 21] = [
     (6, |faults, rng| InjectedFault::Crash { target: faults.target(rng), down: down(rng) }),
     (4, |faults, rng| InjectedFault::CrashAtWrite {
         target: faults.target(rng),
@@ -379,6 +379,7 @@ const OTHER_FAULTS: [(usize, DrawFault); 20] = [
     (2, |faults, rng| InjectedFault::BitRot { target: faults.target(rng), down: down(rng) }),
     (2, |faults, rng| InjectedFault::LostEntries { target: faults.target(rng), down: down(rng) }),
     (2, |faults, rng| InjectedFault::LostFiles { target: faults.target(rng), down: down(rng), torn: chance(rng, 850) }),
+    (2, |faults, rng| InjectedFault::FalseReport { target: FaultTarget::Server(faults.server(rng)) }),
     (4, FaultMix::membership),
     (6, FaultMix::request),
     (3, |faults, rng| InjectedFault::Transfer { to: faults.server(rng) }),

@@ -65,6 +65,8 @@ pub enum InjectedFault {
         /// The number of calls that succeed before.
         calls: u32,
     },
+    /// The server's transport reports that its leader has stopped, although that still works.
+    FalseReport { target: FaultTarget },
     /// The connections of the server break. The messages on their way are lost, and the transports report that.
     Disconnect {
         target: FaultTarget,
@@ -201,6 +203,7 @@ impl InjectedFault {
             Self::Rollback { .. } => "rollback",
             Self::FailedDatabase { .. } => "failed database",
             Self::Disconnect { .. } => "disconnect",
+            Self::FalseReport { .. } => "false report",
             Self::Partition { .. } => "partition",
             Self::Isolate { .. } => "isolation",
             Self::OneWay { .. } => "one-way cut",
@@ -288,6 +291,7 @@ impl InjectedFault {
             | Self::Snapshot { .. }
             | Self::NextSnapshot { .. }
             | Self::Disconnect { .. }
+            | Self::FalseReport { .. }
             | Self::Backup { .. }
             | Self::Campaign { .. } => None,
         }
@@ -310,6 +314,7 @@ impl InjectedFault {
             | Self::AlteredState { .. }
             | Self::OldCopy { .. }
             | Self::ForeignLeader { .. }
+            | Self::FalseReport { .. }
             | Self::Disconnect { .. } => FaultCategory::Process,
             Self::Partition { .. }
             | Self::Isolate { .. }
@@ -375,6 +380,7 @@ impl InjectedFault {
             | Self::Snapshot { target }
             | Self::NextSnapshot { target }
             | Self::Disconnect { target, .. }
+            | Self::FalseReport { target }
             | Self::PlannedRestart { target, .. }
             | Self::Backup { target }
             | Self::Campaign { target } => Some(*target),

@@ -74,6 +74,7 @@ impl fmt::Display for InjectedFault {
             Self::Transfer { to } => write!(f, "the operator requests server {to} as leader"),
             Self::Request { target, change } => write!(f, "the operator asks {target}: {change}"),
             Self::Disconnect { target, .. } => write!(f, "the connections of {target} break"),
+            Self::FalseReport { target } => write!(f, "{target} gets a false report that its leader has stopped"),
             Self::PlannedRestart { target, .. } => write!(f, "the operator restarts {target} if it may be stopped"),
             Self::Backup { target } => write!(f, "the operator begins a backup of {target}"),
             Self::Campaign { target } => write!(f, "{target} starts an election on request"),

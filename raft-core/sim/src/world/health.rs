@@ -101,7 +101,7 @@ impl<S: Storage> World<'_, S> {
         Wait::Counts
     }
 
-    fn is_free_of_faults(&self) -> bool {
+    pub(super) fn is_free_of_faults(&self) -> bool {
         let works = |server: &SimServer<S>| {
             let Some(process) = &server.process else { return true };
             let has_good_disk =

@@ -27,6 +27,7 @@ impl<S: Storage> Node<S> {
     /// Followers 2 and Candidates 4 (Figure 2): start an election when the election timeout elapses.
     pub(in crate::node) fn tick_election(&mut self) -> Result<(), Fault> {
         if self.advance_election_timer() {
+            self.succession = None;
             self.start_pre_vote()?;
             self.forget_leader();
             self.report_missing_entry();
@@ -97,14 +98,16 @@ impl<S: Storage> Node<S> {
         let vote_granted = request.next_term > self.current_term
             && !self.has_active_leader()
             && self.is_up_to_date(request.last_log_term, request.last_log_index)
-            && !self.must_withhold_pre_vote(&request);
+            && !self.must_withhold_pre_vote(from, &request);
         let response = PreVoteResponse { next_term: request.next_term, vote_granted };
         self.send(from, Body::PreVoteResponse(response));
     }
 
     /// Our further reasons to refuse a pre-vote.
-    fn must_withhold_pre_vote(&self, request: &PreVote) -> bool {
-        self.has_lease_promise() || self.may_have_forgotten(request.last_log_term, request.last_log_index)
+    fn must_withhold_pre_vote(&self, from: NodeId, request: &PreVote) -> bool {
+        self.has_lease_promise()
+            || self.knows_better_successor(from, request)
+            || self.may_have_forgotten(request.last_log_term, request.last_log_index)
     }
 
     /// Counts a pre-vote. Responses to an earlier round are ignored: that round has been won, lost or restarted (fault
@@ -233,7 +236,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Whether this server may start an election: it is a voter with the recorded disk, and there is a next term.
-    fn may_campaign(&self) -> bool {
+    pub(in crate::node) fn may_campaign(&self) -> bool {
         let id = self.config.id;
         let identity = self.identity;
         let is_voter = |held: &Configuration| held.is_voter(id) && identity.is_recorded_in(held);

@@ -232,6 +232,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (0_u64..5).prop_map(|id| Event::TransferLeadership(NodeId(id))),
         1 => Just(Event::ResignLeadership),
         1 => (0_u64..5).prop_map(|id| Event::Unreachable(NodeId(id))),
+        1 => (0_u64..5).prop_map(|id| Event::PeerStopped(NodeId(id))),
     ]
 }
 

@@ -17,5 +17,6 @@ mod reads;
 mod regressions;
 mod slow_links;
 mod snapshots;
+mod succession;
 mod transfer;
 mod unrecorded_disks;

@@ -75,6 +75,7 @@ fn event(nodes: u64) -> impl Strategy<Value = String> {
         2 => node().prop_map(|node| format!("campaign {node}")),
         1 => (node(), node()).prop_map(|(node, to)| format!("transfer {node} {to}")),
         1 => (node(), node()).prop_map(|(node, peer)| format!("unreachable {node} {peer}")),
+        2 => (node(), node()).prop_map(|(node, peer)| format!("stopped {node} {peer}")),
         1 => (node(), 0..3).prop_map(|(node, surviving)| format!("restart {node} {surviving}")),
         1 => (node(), 0..3).prop_map(|(node, surviving)| format!("crash {node} {surviving}")),
         1 => (node(), node()).prop_map(|(from, to)| format!("cut {from}->{to}")),

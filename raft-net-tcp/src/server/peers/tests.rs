@@ -192,6 +192,23 @@ async fn queued_messages_are_discarded_when_a_link_is_cut() {
 }
 
 #[tokio::test]
+async fn e16_a_server_has_only_stopped_without_any_connection_and_for_the_groups_of_the_address() {
+    let mut peers = peers();
+    let at = |address: &str| (PEER, PeerAddress { address: address.into(), source: AddressSource::Log(LogIndex(5)) });
+    peers.set_addresses(GROUP, &[at("here")].into());
+    peers.set_addresses(OTHER, &[at("there")].into());
+    let old = ProcessId { server: PEER, number: 2 };
+    let _sockets = [connect(&mut peers, Lane::Main).await, connect_process(&mut peers, old, Lane::Main).await];
+
+    peers.disconnect(old, Lane::Main, &CloseReason::ShuttingDown);
+    assert_eq!((peers.next_suspected(), peers.record_refusal(PEER, "there")), (None, Vec::new()));
+
+    peers.disconnect(PROCESS, Lane::Main, &CloseReason::ShuttingDown);
+    assert_eq!([(); 3].map(|()| peers.next_suspected()), [Some(at("here")), Some(at("there")), None]);
+    assert_eq!(peers.record_refusal(PEER, "there"), [OTHER]);
+}
+
+#[tokio::test]
 async fn m10_only_the_process_at_its_address_becomes_a_new_member() {
     let mut peers = peers();
     let added = PeerAddress { address: "here".into(), source: AddressSource::Log(LogIndex(5)) };

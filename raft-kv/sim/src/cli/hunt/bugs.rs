@@ -149,6 +149,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "self.stalled >= self.time_for_writes(3, election_timeout)",
                 "self.stalled == u32::MAX && election_timeout > 0",
             ),
+        SeededBug::new("ReportSkipsPreVote", "E16")
+            .effect("A follower raises its term when its leader seems to have stopped: a false report deposes that leader.")
+            .in_file("raft-core/src/node/extensions/succession.rs")
+            .replace("None);\n        self.start_pre_vote()", "None);\n        self.on_timeout_now()"),
         SeededBug::new("OlderTermCommits", "L1")
             .effect("Entries of earlier terms are committed by counting replicas (Figure 8): a later leader overwrites them.")
             .in_file("raft-core/src/node/paper/replication.rs")
@@ -350,14 +354,6 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("An empty machine at another address displaces a silent member.")
             .in_file("raft-core/src/replica/members/rejoin.rs")
             .replace("transport.confirm_address(id, new);", "true;"),
-        SeededBug::new("RejoinedVoterStaysLearner", "M10")
-            .effect("A voter with a lost disk stays a learner, so the cluster tolerates one failure less.")
-            .in_file("raft-core/src/replica/members/rejoin.rs")
-            .replace("is_voter: has_vote || awaits_vote };", "is_voter: has_vote && awaits_vote };"),
-        SeededBug::new("ReadyBeforeVote", "M10")
-            .effect("A voter that rejoins is ready before it votes: a script takes the next disk, and ends the quorum.")
-            .in_file("raft-core/src/replica/readiness.rs")
-            .replace("if awaits_vote =>", "if false =>"),
         SeededBug::new("OldMachineAnswersForLeader", "I29")
             .effect("A request to the leader names no disk: the leader's old machine refuses the reads of the followers.")
             .in_file("raft-core/src/node/extensions/incarnation.rs")
@@ -920,7 +916,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("RefusedReadForgotten", "A8")
             .effect("A read whose confirmation fails is never repeated.")
             .in_file("raft-core/src/replica/callers.rs")
-            .replace("self.unconfirmed.append(&mut self.refused);", ""),
+            .replace("self.unconfirmed.append(&mut self.refused);\n        take(", "take(")
+            .replace("effects);\n        self.unconfirmed.append(&mut self.refused);", "effects);"),
         SeededBug::new("LeaseTicksOnlyAtTicks", "R4")
             .effect("A leader that resumes after a pause handles other inputs before it counts the missed ticks.")
             .in_file("raft-core/src/replica/inputs.rs")

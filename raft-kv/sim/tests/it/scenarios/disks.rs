@@ -67,7 +67,7 @@ fn d2_damage_is_not_mistaken_for_the_end_of_the_log() {
 #[test]
 fn d14_lost_entries_are_fetched_and_the_server_keeps_its_disk() {
     let loss = InjectedFault::LostEntries { target: server(3), down: Time::millis(100) };
-    let observed = run(world(3).with(Time::secs(4), loss));
+    let observed = run_whatever_happens(&kv_simulation(), world(3).with(Time::secs(4), loss));
     let is_repair =
         |what: &TraceEvent| matches!(what, TraceEvent::Server { words, .. } if words.contains("blocks from"));
     let [repaired] = observed.when(is_repair)[..] else { panic!("not exactly one repair") };

@@ -249,11 +249,11 @@ impl Cursor {
             };
 
             self.source = None;
-            failures += 1;
-            if failures == FAILURES_MAX {
+            if failures == RETRIES_MAX {
                 return Err(error.into());
             }
             sleep(RETRY_PAUSE * failures).await;
+            failures += 1;
         }
     }
 }
@@ -273,9 +273,9 @@ fn event_of(record: KeyRecord) -> KeyEvent {
 /// The time for a server to respond, beyond that for which it may wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The watch returns an error after this many consecutive failures of servers that do answer queries, for example
+/// The watch returns an error after this many retries on servers that do answer queries, for example
 /// because they have too many watches. The pauses between them add up to about 4 s.
-const FAILURES_MAX: u32 = 20;
+const RETRIES_MAX: u32 = 20;
 
-/// The pause grows by this time with each of these failures.
+/// The first retry has no pause. Each further one waits this much longer than the one before.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
