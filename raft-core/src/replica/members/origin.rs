@@ -26,6 +26,8 @@ pub(super) struct OpenRequest {
     leader: Option<NodeId>,
     /// The last term whose leader has reported the change as begun.
     begun_in: Option<Term>,
+    /// A committed entry at which the new voter of this attempt was still catching up, or 0.
+    catching_up_at: LogIndex,
     /// Why the request is waiting. The caller gets this refusal if it cancels the request in stage 1.
     reason: Refusal,
     /// Why the change makes no progress, by the last response.
@@ -105,12 +107,30 @@ impl Migration {
 impl OpenRequest {
     pub(super) const fn new(owner: Owner, attempt: Attempt) -> Self {
         let reason = Refusal::NotLeader { leader: None };
-        Self { owner, attempt, leader: None, begun_in: None, reason, obstacle: None, confirmed: None }
+        Self {
+            owner,
+            attempt,
+            leader: None,
+            begun_in: None,
+            catching_up_at: LogIndex(0),
+            reason,
+            obstacle: None,
+            confirmed: None,
+        }
     }
 
     /// Returns the attempt to repeat; `None` once the change is complete.
     pub(super) fn attempt(&self) -> Option<Attempt> {
-        if self.confirmed.is_some() { None } else { Some(self.attempt.clone()) }
+        if self.confirmed.is_some() {
+            return None;
+        }
+        // A new voter may catch up for longer than the log keeps its entries. The next leader then only has to check
+        // the later configurations.
+        let mut attempt = self.attempt.clone();
+        if let Some(version) = &mut attempt.version {
+            version.configuration_index = version.configuration_index.max(self.catching_up_at);
+        }
+        Some(attempt)
     }
 
     /// Returns the version of the state machine, if this request is an activation.
@@ -159,6 +179,7 @@ impl OpenRequest {
                 self.attempt.token = token;
                 self.attempt.version = Some(response.version);
                 self.leader = Some(from);
+                self.catching_up_at = LogIndex(0);
                 Next::Send(self.attempt.clone())
             }
             // The leader drops the messages of the new voter. Only an operator can end this, so the caller need not
@@ -168,13 +189,10 @@ impl OpenRequest {
             }
             Verdict::Begun => {
                 self.begun_in = Some(term);
-                // A new voter may catch up for longer than the log keeps its entries. The next leader need only check
-                // the configurations from here on.
-                if matches!(self.attempt.change, ClusterRequest::AddVoter { .. } | ClusterRequest::Promote { .. })
-                    && index <= response.commit_index
-                    && let Some(version) = &mut self.attempt.version
-                {
-                    version.configuration_index = version.configuration_index.max(response.commit_index);
+                let has_new_voter =
+                    matches!(self.attempt.change, ClusterRequest::AddVoter { .. } | ClusterRequest::Promote { .. });
+                if has_new_voter && index <= response.commit_index {
+                    self.catching_up_at = self.catching_up_at.max(response.commit_index);
                 }
                 Next::Wait
             }

@@ -306,6 +306,22 @@ fn a_cancelled_request_is_refused_only_if_it_has_not_begun() {
 }
 
 #[test]
+fn an_addition_still_learns_its_obstacle_after_later_writes() {
+    let mut servers = Servers::new();
+    servers.join(4);
+    servers.is_lost = |message| message.to == NodeId(4) && message.carries_data();
+    let request = servers.request(2, add(4));
+    servers.run(10);
+    servers.increment(1, 3);
+    servers.run(10);
+    servers.stop(4);
+    servers.run(100);
+    servers[2].cancel(|_| true);
+    let silent = Obstacle::Silent { id: NodeId(4), address: address(4) };
+    assert_eq!(servers.outcome(request), Outcome::Blocked(silent.into()));
+}
+
+#[test]
 fn a_transfer_to_a_stopped_server_is_not_repeated() {
     let mut servers = Servers::new();
     servers.stop(3);
