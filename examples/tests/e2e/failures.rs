@@ -28,7 +28,7 @@ fn e16_a_killed_leader_is_replaced_although_the_timers_of_the_others_outlast_the
     wait_until("the followers to be ready", || cluster.client(9, &["stoppable", "1"]).status.success());
     cluster.kill(1);
     cluster.client(1, &["--timeout=30s", "put 'key' 3"]).ok();
-    assert_eq!(cluster.client(1, &["get 'key'"]).ok()["value"], "3");
+    assert_eq!(cluster.client(1, &["get 'key'"]).ok()["result"], "3");
 }
 
 #[test]
