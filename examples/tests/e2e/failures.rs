@@ -19,12 +19,12 @@ use crate::support::{Cluster, DEADLINE, Process, random_below, wait_for, wait_un
 fn e16_a_killed_leader_is_replaced_although_the_timers_of_the_others_outlast_the_client() {
     let mut cluster = Cluster::start(3);
     cluster.client(1, &["put 'key' 1"]).ok();
-    for id in [2, 3] {
-        cluster.own_options.insert(id, vec!["--election-timeout-ms=60000".into()]);
-        cluster.kill(id);
-        cluster.start_server(id);
-    }
-    cluster.client(1, &["--timeout=60s", "put 'key' 2"]).ok();
+    // A server that has just started only votes once all others have greeted it (fault D10). The election after a
+    // restart of all servers shows that they have.
+    cluster.kill_all();
+    cluster.own_options.extend([2, 3].map(|id| (id, vec!["--election-timeout-ms=60000".into()])));
+    (1..=3).for_each(|id| cluster.start_server(id));
+    cluster.client(1, &["--timeout=50s", "put 'key' 2"]).ok();
     wait_until("the followers to be ready", || cluster.client(9, &["stoppable", "1"]).status.success());
     cluster.kill(1);
     cluster.client(1, &["--timeout=30s", "put 'key' 3"]).ok();
