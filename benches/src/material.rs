@@ -5,7 +5,7 @@ use raft_core::machine::Position;
 use raft_core::{Bytes, LogIndex, StateMachine, Term};
 use raft_kv::KvMachine;
 use raft_kv::internals::{KvCommand, KvReply};
-use raft_kv::store::{Key, KvQuery, Operation, Value};
+use raft_kv::store::{CanonicalKey, Key, KvQuery, Operation, Value};
 use raft_typed::internals::OperationId;
 use raft_typed::session::Sessions;
 
@@ -15,7 +15,7 @@ pub const CLIENT: u64 = 7001;
 /// A key of 16 bytes.
 #[must_use]
 pub fn key(number: u64) -> Key {
-    Key { canonical: Bytes::from(format!("key-{number:012}")), literal: None }
+    Key { canonical: CanonicalKey::from_raw(format!("key-{number:012}").into()), literal: None }
 }
 
 /// Encodes write `number` of a session: a put of `bytes` bytes.

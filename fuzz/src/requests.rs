@@ -161,7 +161,7 @@ pub(crate) fn seed_with_history() -> Vec<u8> {
     let queries = [
         KvQuery::Range(earlier.into()),
         KvQuery::Events { keys: KeyRange::ALL, from: 3, skip: 1, detail: EventDetail::PreviousValues },
-        KvQuery::Lease { id, keys_from: Some(Bytes::new()) },
+        KvQuery::Lease { id, keys_from: Some(KeyRange::ALL.start) },
         KvQuery::Leases { after: LeaseId(0) },
     ];
     let command = |operation| (COMMAND, KvCommand::Direct { operation }.encode());

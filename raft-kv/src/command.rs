@@ -11,7 +11,9 @@
 //! The type parameter `B` is the type of keys and values: [`Bytes`], or `&[u8]` when the machine reads a command from
 //! the log without copying it.
 
+mod canonical_key;
 mod condition;
+mod conversions;
 mod display;
 mod edit;
 mod error;
@@ -36,6 +38,7 @@ use raft_typed::internals::{SessionCommand, SessionReply};
 use serde::{Deserialize, Serialize};
 
 use crate::literal::Literal;
+pub use canonical_key::CanonicalKey;
 pub use condition::{Comparison, Condition, Field};
 pub use edit::{Edit, EditError};
 pub use error::StoreError;
@@ -56,18 +59,21 @@ pub use summary::DataSummary;
 pub(crate) use work::ITEM_WORK;
 
 /// A key of the store. Equal Python literals, such as `1` and `True`, are the same key.
+///
+/// A [`Literal`] converts to a key. So do text and bytes, which become a key [of type bytes](Self::of_bytes).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "B: ByteField<'de>"))]
 pub struct Key<B = Bytes> {
-    /// The bytes by which the store compares and orders keys: see [`Literal::key`].
-    #[serde(deserialize_with = "ByteField::read")]
-    pub canonical: B,
+    /// The form by which the store compares and orders keys: see [`Literal::key`].
+    pub canonical: CanonicalKey<B>,
     /// The encoded literal, for display. `None` for a str or bytes, whose canonical bytes contain it.
     #[serde(deserialize_with = "ByteField::read_optional")]
     pub literal: Option<B>,
 }
 
 /// A value: an encoded [`Literal`], or other bytes.
+///
+/// A `Literal` converts to a value. So do text and bytes, which become a value [of type bytes](Self::of_bytes).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound(deserialize = "B: ByteField<'de>"))]
 pub struct Value<B = Bytes>(#[serde(deserialize_with = "ByteField::read")] pub B);
@@ -97,17 +103,26 @@ impl Key {
         sent.filter(|literal| literal.key() == self.canonical).or_else(|| Literal::from_text_key(&self.canonical))
     }
 
+    /// The content of a key of type bytes or str.
+    #[must_use]
+    pub fn to_bytes(&self) -> Option<Vec<u8>> {
+        match Literal::from_text_key(&self.canonical)? {
+            Literal::Bytes(bytes) => Some(bytes),
+            Literal::Str(text) => Some(text.into()),
+            _ => None,
+        }
+    }
+
+    /// The [bytes](Self::to_bytes), if they are UTF-8.
+    #[must_use]
+    pub fn to_text(&self) -> Option<String> {
+        String::from_utf8(self.to_bytes()?).ok()
+    }
+
     /// The key of the Python literal `b'...'` with these bytes.
     #[must_use]
     pub fn of_bytes(bytes: &[u8]) -> Self {
-        Self { canonical: Literal::key_of_bytes(bytes).into(), literal: None }
-    }
-}
-
-impl From<&Literal> for Key {
-    fn from(literal: &Literal) -> Self {
-        let is_text = matches!(literal, Literal::Str(_) | Literal::Bytes(_));
-        Self { canonical: literal.key().into(), literal: if is_text { None } else { Some(literal.encode().into()) } }
+        Self { canonical: Literal::key_of_bytes(bytes), literal: None }
     }
 }
 
@@ -116,6 +131,24 @@ impl Value {
     #[must_use]
     pub fn of_bytes(bytes: &[u8]) -> Self {
         Self(Literal::encode_bytes(bytes).into())
+    }
+
+    /// The literal, unless the value has other bytes.
+    #[must_use]
+    pub fn to_literal(&self) -> Option<Literal> {
+        Literal::decode(&self.0).ok()
+    }
+
+    /// The content of a value of type bytes or str, or the digits of an int, as a Redis or etcd client gets them.
+    #[must_use]
+    pub fn to_bytes(&self) -> Option<Vec<u8>> {
+        Self::text(&self.0).map(Cow::into_owned)
+    }
+
+    /// The [bytes](Self::to_bytes), if they are UTF-8.
+    #[must_use]
+    pub fn to_text(&self) -> Option<String> {
+        String::from_utf8(self.to_bytes()?).ok()
     }
 
     /// Returns the *text* of an encoded value, which the Redis and etcd ports show: the bytes of a bytes literal or a
@@ -142,12 +175,6 @@ impl Value {
     pub fn same_literal(one: &[u8], other: &[u8]) -> bool {
         let key = |encoded| Literal::decode(encoded).map(|literal| literal.key());
         one == other || matches!((key(one), key(other)), (Ok(a), Ok(b)) if a == b)
-    }
-}
-
-impl From<&Literal> for Value {
-    fn from(literal: &Literal) -> Self {
-        Self(literal.encode().into())
     }
 }
 

@@ -51,10 +51,10 @@ pub mod log {
 #[cfg(feature = "kv")]
 pub mod store {
     pub use crate::command::{
-        Comparison, Condition, Edit, EditError, EventDetail, EventPage, Expiry, Field, InlineList, KEY_BYTES_MAX, Key,
-        KeyEvent, KeyRange, KeyRecord, KvQuery, Lease, LeaseId, LeasePage, Lifetime, Operation, OperationOutcome,
-        Operations, Outcomes, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX, RangePage, RangeQuery,
-        RecordMeta, SortBy, StoreError, StoreStatus, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
-        VALUE_BYTES_MAX, Value,
+        CanonicalKey, Comparison, Condition, Edit, EditError, EventDetail, EventPage, Expiry, Field, InlineList,
+        KEY_BYTES_MAX, Key, KeyEvent, KeyRange, KeyRecord, KvQuery, Lease, LeaseId, LeasePage, Lifetime, Operation,
+        OperationOutcome, Operations, Outcomes, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX, RangePage,
+        RangeQuery, RecordMeta, SortBy, StoreError, StoreStatus, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX,
+        TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, Value,
     };
 }

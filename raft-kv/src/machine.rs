@@ -35,13 +35,14 @@ use raft_core::{Digest, LogIndex, NodeId, StateMachine};
 use tracing::info;
 
 use crate::command::{
-    DataSummary, HistoryLimits, KeyRecord, Operation, OperationOutcome, Operations, Outcomes, Pair, StoreStatus,
+    CanonicalKey, DataSummary, HistoryLimits, KeyRecord, Operation, OperationOutcome, Operations, Outcomes, Pair,
+    StoreStatus,
 };
 use crate::users::{Caller, UserChange, Users};
 use raft_typed::codec;
 
 mod access;
-mod canonical_key;
+mod compact_key;
 mod gap_proof;
 mod hash_sum;
 mod history;
@@ -124,10 +125,10 @@ impl KvMachine {
         self.store.pairs.iter().map(|(canonical, slot)| slot.stored.record(canonical, true))
     }
 
-    /// The value of this canonical key.
+    /// The encoded value of `key`.
     #[must_use]
-    pub fn value(&self, canonical: &[u8]) -> Option<&[u8]> {
-        self.store.get(canonical).map(StoredValue::value)
+    pub fn value(&self, key: impl Into<CanonicalKey>) -> Option<&[u8]> {
+        self.store.get(key.into().as_raw()).map(StoredValue::value)
     }
 
     /// The limits that each server has set for the history.

@@ -248,7 +248,7 @@ impl Dispatcher {
     fn idle_watches_of(&self, event: &KeyEvent) -> Vec<WatchId> {
         let mut found = Vec::new();
         for (_, index) in self.idle.iter().filter(|(filter, _)| filter.admits(event)) {
-            index.find(&event.key.canonical, &mut found);
+            index.find(event.key.canonical.as_raw(), &mut found);
         }
         found
     }

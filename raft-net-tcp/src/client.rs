@@ -11,6 +11,7 @@
 //!   its status, skips this layer. If the caller drops the request, `dropped.rs` keeps what it has found out.
 //! * `attempt.rs` sends one copy of the request to one server.
 //! * `routes.rs` opens the connection, if necessary as a *tunnel*: through another server, which only copies the bytes.
+//!   A new clone first tries those of a dropped one (`spares.rs`).
 //!
 //! If the response to a command is lost, the command may have been committed:
 //!
@@ -49,6 +50,7 @@ mod members;
 mod options;
 mod pool;
 mod routes;
+mod spares;
 mod typed;
 
 use attempt::AttemptError;
@@ -60,9 +62,13 @@ use leader_search::LeaderSearch;
 pub use options::ClientOptions;
 use pool::ConnectionPool;
 use routes::{ConnectTime, Need, PendingConnections};
+use spares::Spares;
 pub use typed::RaftClient;
 
 /// A client that sends encoded requests, one at a time. For an [`Application`](crate::Application), use [`RaftClient`].
+///
+/// Give each task a clone. Clones are cheap enough to make one per request, because a dropped clone leaves its session
+/// and its idle connections to the next one.
 ///
 /// # Panics
 /// A client needs a Tokio runtime with the I/O and time drivers enabled, such as the one that `#[tokio::main]` creates.
@@ -98,6 +104,9 @@ pub struct Client {
     /// The server for the next request.
     target: Option<NodeId>,
     session: SessionWriter,
+    spares: Spares,
+    /// Whether this client has begun a request.
+    is_used: bool,
 }
 
 /// A reply of the state machine, and its place in the log.
@@ -172,6 +181,8 @@ impl Client {
             token: None,
             target: None,
             session: SessionWriter::new(client, rand::random()),
+            spares: Spares::default(),
+            is_used: false,
         }
     }
 
@@ -179,7 +190,11 @@ impl Client {
     /// call. Together they may have [`requests_max`](crate::port::ConnectionLimits::requests_max) pending requests.
     #[must_use]
     pub fn share(&mut self) -> Self {
-        self.pool.get_or_insert_default();
+        if self.pool.is_none() {
+            self.pool = Some(ConnectionPool::default());
+            // The connections of earlier clones aren't shared.
+            self.spares = Spares::default();
+        }
         self.clone()
     }
 
@@ -187,13 +202,17 @@ impl Client {
     /// by it.
     #[must_use]
     pub fn with_token(&self, token: &[u8]) -> Self {
-        Self { token: Some(Token(token.into())), ..self.unconnected() }
+        let mut client = self.unconnected(None, Spares::default());
+        client.token = Some(Token(token.into()));
+        client
     }
 
     /// Returns another client that may change the members and read the log.
     #[must_use]
     pub fn operator(&self) -> Self {
-        Self { identity: Identity { role: Role::Admin, ..self.identity.clone() }, ..self.unconnected() }
+        let mut client = self.unconnected(None, Spares::default());
+        client.identity.role = Role::Admin;
+        client
     }
 
     /// Fails unless this client is an [`operator`](Self::operator).
@@ -202,21 +221,24 @@ impl Client {
         if self.identity.role == Role::Admin { Ok(()) } else { Err(ClientError::Denied { reason: reason.into() }) }
     }
 
-    /// Returns a copy of this client with a new session, and without connections or a pool.
-    fn unconnected(&self) -> Self {
-        let options = ClientOptions { id: Some(self.identity.client), ..self.options.clone() };
-        let identity = self.identity.clone();
-        let addresses_without_id = self.addresses_without_id.clone();
-        let connect_time = self.connect_time.clone();
+    /// Returns a copy of this client without a session or connections. The connections in `pool` and `spares` must have
+    /// the login that the copy will use.
+    fn unconnected(&self, pool: Option<ConnectionPool>, spares: Spares) -> Self {
         Self {
-            identity,
-            addresses_without_id,
-            connect_time,
-            silences: self.silences.clone(),
-            token: self.token.clone(),
+            identity: self.identity.clone(),
             servers: self.servers.clone(),
+            addresses_without_id: self.addresses_without_id.clone(),
+            options: self.options.clone(),
+            connect_time: self.connect_time.clone(),
+            silences: self.silences.clone(),
+            left_connections: None,
+            connections: BTreeMap::new(),
+            pool,
+            token: self.token.clone(),
             target: self.target,
-            ..Self::new(None::<(NodeId, String)>, options)
+            session: SessionWriter::new(self.identity.client, rand::random()),
+            spares,
+            is_used: false,
         }
     }
 
@@ -242,8 +264,8 @@ impl Client {
         loop {
             // Each iteration sends one command of the session. The operation itself may need to be preceded by a
             // command that opens a session: at the first write, and after the session has expired.
-            let is_opening = self.session.is_opening();
             let mut search = self.search(deadline);
+            let is_opening = self.session.is_opening();
             let command = self.session.next_command(operation);
             let response = match self.send(RequestBody::Submit(&command), Delivery::AtLeastOnce, &mut search).await {
                 // The session may have been opened, but the operation was never sent.
@@ -273,7 +295,8 @@ impl Client {
 
     /// Sends a linearizable query.
     pub async fn query(&mut self, query: &[u8]) -> Result<ClientResponse, ClientError> {
-        self.send(RequestBody::Query(query), Delivery::AtLeastOnce, &mut self.search(self.deadline())).await
+        let mut search = self.search(self.deadline());
+        self.send(RequestBody::Query(query), Delivery::AtLeastOnce, &mut search).await
     }
 
     /// Sends a command or a query with retries, and returns the reply of the state machine.
@@ -306,12 +329,14 @@ impl Client {
     /// Returns the status of one server.
     pub async fn status(&mut self, server: NodeId) -> Result<ServerStatus, ClientError> {
         let deadline = self.deadline();
-        self.status_before(server, &mut self.search(deadline), deadline).await
+        let mut search = self.search(deadline);
+        self.status_before(server, &mut search, deadline).await
     }
 
     /// Returns the status of every server.
     pub async fn statuses(&mut self) -> Vec<(NodeId, Result<ServerStatus, ClientError>)> {
-        self.collect_statuses(&mut self.search(self.deadline())).await
+        let mut search = self.search(self.deadline());
+        self.collect_statuses(&mut search).await
     }
 
     /// Reads the entries from `first` to `last`, committed or not, as far as the server has them and they fit into one
@@ -392,7 +417,8 @@ impl Client {
     /// Sends a request to one particular server, and waits until the deadline.
     async fn ask_server(&mut self, server: NodeId, body: RequestBody<'_>) -> Result<ResponseBody, ClientError> {
         let deadline = self.deadline();
-        self.ask_within(server, body, Duration::MAX, &mut self.search(deadline), deadline).await
+        let mut search = self.search(deadline);
+        self.ask_within(server, body, Duration::MAX, &mut search, deadline).await
     }
 
     /// Sends a request to one particular server, without retries after a failure. Gives up after `timeout` without
@@ -441,16 +467,18 @@ impl Client {
         deadline_after(self.options.deadline)
     }
 
-    fn search(&self, deadline: Instant) -> LeaderSearch {
+    /// Begins a request.
+    fn search(&mut self, deadline: Instant) -> LeaderSearch {
+        self.take_spare();
         LeaderSearch::new(self.options.attempt_max, deadline)
     }
 }
 
 impl Clone for Client {
-    /// Returns a client with the same servers and options, and a session of its own. It opens its own connections,
-    /// unless this client [shares](Self::share) them.
+    /// Returns a client with the same servers, options and login. It has a session of its own, and its own connections
+    /// unless this client [shares](Self::share) them. It takes both from a dropped clone if there is one.
     fn clone(&self) -> Self {
-        Self { pool: self.pool.clone(), ..self.unconnected() }
+        self.unconnected(self.pool.clone(), self.spares.clone())
     }
 }
 

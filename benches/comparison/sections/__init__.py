@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import bulk, chain, distances, failover, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis, sqlite
-from . import streams, threads, training, watch_memory
+from . import bulk, chain, clones, distances, failover, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis
+from . import sqlite, streams, threads, training, watch_memory
 
 # The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
 SERVER = "-p raftkv --features etcd --bin raftkv"
@@ -37,6 +37,7 @@ PAGE_SECTIONS = by_name(
     Section("protocol", protocol.measure, 85, runs=5, peers=protocol.peers, builds=("--manifest-path benches/peers/Cargo.toml",)),
     Section("handle", handle.measure, 55, builds=("-p raft-benches --example handle",)),
     Section("streams", streams.measure, 70, runs=5, builds=(SERVER, "--manifest-path examples/grpc/Cargo.toml --example streams")),
+    Section("clones", clones.measure, 70, runs=9, builds=(SERVER,)),
     Section("etcd", grpc.beside_etcd, 120, peers=grpc.peers),
     Section("lone-writes", lone_writes.measure, 160, peers=grpc.peers),
     Section("distances", distances.measure, 270, peers=distances.peers),

@@ -3,8 +3,6 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raft_kv::literal::Literal;
-use raft_kv::store::{Key, Value};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::ClientOptions;
 
@@ -35,6 +33,9 @@ pub struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
     #[arg(hide_short_help = true)]
     share: u16,
+    /// Make a new clone of one client for each request, as a web handler does
+    #[arg(long, conflicts_with = "share", hide_short_help = true)]
+    clone: bool,
     /// Size of each value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1 << 20))]
     size: u32,
@@ -69,15 +70,22 @@ fn ratio(text: &str) -> Result<f64, String> {
     ratio.ok_or_else(|| String::from("expected a number from 0 to 1"))
 }
 
-impl LoadTarget for KvClient {
+struct BenchClient {
+    client: KvClient,
+    is_cloned_per_request: bool,
+}
+
+impl LoadTarget for BenchClient {
     type Error = KvError;
 
     async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
-        Self::put(self, Key::of_bytes(key), Value::of_bytes(value)).await.map(drop)
+        let mut clone = self.is_cloned_per_request.then(|| self.client.clone());
+        clone.as_mut().unwrap_or(&mut self.client).put(key, value).await.map(drop)
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<(), KvError> {
-        Self::get(self, Literal::key_of_bytes(key).into()).await.map(drop)
+        let mut clone = self.is_cloned_per_request.then(|| self.client.clone());
+        clone.as_mut().unwrap_or(&mut self.client).get(key).await.map(drop)
     }
 }
 
@@ -135,17 +143,20 @@ fn create_clients(
     count: u16,
     options: &ClientOptions,
     token: Option<&str>,
-) -> Result<Vec<KvClient>, String> {
+) -> Result<Vec<BenchClient>, String> {
+    let group_size = if args.clone { count } else { args.share };
     let mut clients = Vec::new();
-    for number in (0..count).step_by(args.share.into()) {
+    for number in (0..count).step_by(group_size.into()) {
         let mut first = args.shared.client(CLIENT_MAX + 1 + number, options.clone())?;
         if let Some(token) = token {
             first = first.with_token(token.as_bytes());
         }
-        clients.extend((1..args.share.min(count - number)).map(|_| KvClient::new(first.share())));
-        clients.push(KvClient::new(first));
+        let others = 1..group_size.min(count - number);
+        clients.extend(others.map(|_| if args.clone { first.clone() } else { first.share() }));
+        clients.push(first);
     }
-    Ok(clients)
+    let target = |client| BenchClient { client: KvClient::new(client), is_cloned_per_request: args.clone };
+    Ok(clients.into_iter().map(target).collect())
 }
 
 fn heading(args: &BenchArgs) -> String {

@@ -198,12 +198,12 @@ async fn try_execute(
         ClientCommand::Get { key, at, details } => keys::get(client, key, *at, *details, format).await?,
         ClientCommand::Put(key, value, expiry) => keys::put(client, key, value, *expiry).await?,
         ClientCommand::Del(key) => {
-            let answer = client.delete(key.into()).await?;
+            let answer = client.delete(key).await?;
             keys::written(client, name, key, &answer).await
         }
         ClientCommand::DelRange(range) => keys::delete_range(client, range).await?,
         ClientCommand::Cas(key, expected, new) => {
-            let answer = client.compare_and_swap(key.into(), expected.into(), new.into()).await?;
+            let answer = client.compare_and_swap(key, expected, new).await?;
             keys::written(client, name, key, &answer).await
         }
         ClientCommand::Transaction { conditions, then, otherwise } => {

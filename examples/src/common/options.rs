@@ -9,6 +9,7 @@ use raft_net_tcp::internals::port_of;
 use raft_net_tcp::{Client, ClientOptions, Tls};
 
 use super::values::{List, list};
+use raft_net_kv::KvClient;
 
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]
@@ -33,7 +34,7 @@ pub struct SharedArgs {
     /// Cluster name
     ///
     /// Servers refuse connections from servers and clients that belong to a different cluster.
-    #[arg(long, value_name = "NAME", default_value = "example", help_heading = "Cluster", hide_short_help = true)]
+    #[arg(long, value_name = "NAME", default_value = KvClient::DEFAULT_CLUSTER, help_heading = "Cluster", hide_short_help = true)]
     pub cluster: String,
 }
 

@@ -1,50 +1,35 @@
 //! The code in `docs/store/rust.md`, in the order of the page, followed by its tests. Each example begins with the
 //! imports that it adds, so that a reader can paste it below the previous ones.
 
-use raft_kv::store::{Key, Value};
-use raft_net_kv::{KvClient, KvError};
-use raft_net_tcp::{Client, ClientOptions};
+use raft_net_kv::KvClient;
 
 #[tokio::main]
-async fn main() -> Result<(), KvError> {
-    let mut client = connect("127.0.0.1:8001");
-    println!("{:?}", put_and_get(&mut client).await?);
+async fn main() -> Result<(), raft_net_kv::KvError> {
+    let mut store = KvClient::connect("127.0.0.1:8001");
+    store.put("greeting", "hello").await?;
+    let greeting = store.get("greeting").await?;
+    println!("{:?}", greeting.value.and_then(|value| value.to_text()));
     Ok(())
 }
 
-fn connect(address: &str) -> KvClient {
-    let mut options = ClientOptions::default();
-    // This must match the servers' `--cluster`, which is "example" by default.
-    options.cluster = "example".into();
-    KvClient::new(Client::new([(Client::ANY_SERVER, address)], options))
+use raft_net_kv::{Condition, KvError, Operation};
+
+async fn claim(store: &mut KvClient, job: &str, worker: &str) -> Result<bool, KvError> {
+    let key = format!("owners/{job}");
+    let is_missing = Condition::exists(&key, false);
+    let put = Operation::put(key, worker);
+    Ok(store.transaction(vec![is_missing], vec![put], vec![]).await?.value.holds)
 }
 
-async fn put_and_get(client: &mut KvClient) -> Result<Option<String>, KvError> {
-    let key = Key::of_bytes(b"greeting");
-    client.put(key.clone(), Value::of_bytes(b"hello")).await?;
-
-    let Some(value) = client.get(key.canonical).await?.value else { return Ok(None) };
-    Ok(Value::text(&value.0).map(|text| String::from_utf8_lossy(&text).into_owned()))
-}
-
-use raft_kv::store::{Condition, Operation};
-
-async fn claim(client: &mut KvClient, job: &str, worker: &str) -> Result<bool, KvError> {
-    let key = Key::of_bytes(format!("owners/{job}").as_bytes());
-    let is_missing = Condition::exists(&key.canonical, false);
-    let put = Operation::put(key, Value::of_bytes(worker.as_bytes()));
-    Ok(client.transaction(vec![is_missing], vec![put], vec![]).await?.value.holds)
-}
-
-use raft_kv::store::{EventDetail, KeyRange, RangeQuery};
+use raft_net_kv::{EventDetail, KeyRange};
 use std::collections::BTreeSet;
 
-async fn wait_for_workers(client: &mut KvClient, count: usize) -> Result<(), KvError> {
-    let keys = KeyRange::prefix(&Key::of_bytes(b"workers/").canonical);
-    let page = client.range(RangeQuery::new(keys.clone())).await?.value;
+async fn wait_for_workers(store: &mut KvClient, count: usize) -> Result<(), KvError> {
+    let keys = KeyRange::prefix("workers/");
+    let page = store.range(keys.clone()).await?.value;
     let mut workers: BTreeSet<_> = page.records.into_iter().map(|record| record.key.canonical).collect();
 
-    let mut watch = client.watch(keys, Some(page.revision + 1), EventDetail::Keys).await?;
+    let mut watch = store.watch(keys, Some(page.revision + 1), EventDetail::Keys).await?;
     while workers.len() < count {
         for event in watch.next().await? {
             if event.new.is_some() {
@@ -59,38 +44,29 @@ async fn wait_for_workers(client: &mut KvClient, count: usize) -> Result<(), KvE
 
 use std::time::Duration;
 
-async fn with_lock(client: &mut KvClient, work: impl AsyncFnOnce(u64)) -> Result<(), KvError> {
-    let lease = client.keep_lease(Duration::from_secs(10)).await?;
-    let lock = client.lock(b"invoices", lease).await?;
+async fn with_lock(store: &mut KvClient, work: impl AsyncFnOnce(u64)) -> Result<(), KvError> {
+    let lease = store.keep_lease(Duration::from_secs(10)).await?;
+    let lock = store.lock("invoices", lease).await?;
     tokio::select! {
         () = work(lock.token()) => {}
         error = lock.lost() => return Err(error),
     }
-    client.unlock(lock).await
+    store.unlock(lock).await
 }
 
-use raft_kv::KvMachine;
-use raft_net_kv::FrontEnds;
-use raft_net_tcp::{Cause, Options, Raft, Raw};
-use raft_typed::session::Sessions;
+use raft_net_kv::{Cause, FrontEnds, KvServer, Options};
 
-type Store = Raft<Raw<Sessions<KvMachine>>>;
-
-async fn start_store(mut options: Options) -> Result<(Store, KvClient), Cause> {
-    options.raft.cluster = "example".into();
+async fn start_store(mut options: Options) -> Result<KvServer, Cause> {
+    options.raft.cluster = KvClient::DEFAULT_CLUSTER.into();
     options.raft.limits.max_state_bytes = Some(1 << 30);
-    let (store, _tcp) = raft_net_kv::spawn(options, FrontEnds::default())?;
-    store.started().await?;
-
-    let client = connect(store.address().ok_or("the server has no address")?);
-    Ok((store, client))
+    Ok(raft_net_kv::start(options, FrontEnds::default()).await?)
 }
 
 mod tests {
     use std::path::Path;
     use std::pin::pin;
 
-    use raft_kv::literal::Literal;
+    use raft_net_kv::{ClientOptions, Literal};
     use tokio::time::timeout;
 
     use super::*;
@@ -104,26 +80,46 @@ mod tests {
     /// How long a test checks that a call keeps waiting.
     const PAUSE: Duration = Duration::from_millis(200);
 
-    async fn start_alone(dir: &Path) -> Result<(Store, KvClient), Cause> {
-        let (store, mut client) = start_store(Options::new(1, [(1, "127.0.0.1:0")], dir.join("store"))).await?;
+    async fn start_alone(dir: &Path) -> Result<(KvServer, KvClient), Cause> {
+        let server = start_store(Options::new(1, [(1, "127.0.0.1:0")], dir.join("store"))).await?;
+        let client = patient(KvClient::connect(server.address().unwrap()));
+        Ok((server, client))
+    }
+
+    fn patient(mut client: KvClient) -> KvClient {
         client.cluster().set_timeouts(DEADLINE, ClientOptions::default().attempt_max);
-        Ok((store, client))
+        client
     }
 
     #[tokio::test]
     async fn an_embedded_store_keeps_its_keys_across_a_restart() -> Result<(), Cause> {
         let dir = tempfile::tempdir()?;
         let (store, mut client) = start_alone(dir.path()).await?;
-        assert_eq!(put_and_get(&mut client).await?.as_deref(), Some("hello"));
+        client.put("greeting", "hello").await?;
         store.shutdown().await?;
 
         let (store, mut client) = start_alone(dir.path()).await?;
-        let bytes_key = Key::from(&Literal::parse("b'greeting'")?);
-        let value = client.get(bytes_key.canonical).await?.value.unwrap();
-        assert_eq!(Literal::decode(&value.0)?, Literal::parse("b'hello'")?);
-        let str_key = Key::from(&Literal::parse("'greeting'")?);
-        assert_eq!(client.get(str_key.canonical).await?.value, None);
+        let value = client.get(Literal::parse("b'greeting'")?).await?.value.unwrap();
+        assert_eq!(value.to_text().as_deref(), Some("hello"));
+        assert_eq!(value.to_literal(), Some(Literal::parse("b'hello'")?));
+        assert_eq!(client.get(Literal::parse("'greeting'")?).await?.value, None);
         Ok(store.shutdown().await?)
+    }
+
+    #[tokio::test]
+    async fn the_client_of_an_embedded_store_has_its_cluster_name() -> Result<(), Cause> {
+        let dir = tempfile::tempdir()?;
+        let options = Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("store"));
+        let server = raft_net_kv::start(options, FrontEnds::default()).await?;
+        patient(server.client()).put("jobs/1", [0xff_u8].as_slice()).await?;
+        let records = patient(server.client()).range(KeyRange::prefix("jobs/")).await?.value.records;
+        let [job] = &records[..] else { panic!("{records:?}") };
+        assert_eq!(job.key.to_text().as_deref(), Some("jobs/1"));
+        assert_eq!((job.value.to_bytes(), job.value.to_text()), (Some(vec![0xff]), None));
+
+        let error = patient(KvClient::connect(server.address().unwrap())).get("jobs/1").await.unwrap_err();
+        assert!(error.to_string().contains("cluster"), "{error}");
+        Ok(server.shutdown().await?)
     }
 
     #[tokio::test]
@@ -132,7 +128,7 @@ mod tests {
         let (store, mut client) = start_alone(dir.path()).await?;
         assert!(claim(&mut client, "7", "ada").await?);
         assert!(!claim(&mut client, "7", "bob").await?);
-        assert_eq!(client.get(Key::of_bytes(b"owners/7").canonical).await?.value, Some(Value::of_bytes(b"ada")));
+        assert_eq!(client.get("owners/7").await?.value, Some("ada".into()));
         Ok(store.shutdown().await?)
     }
 
@@ -140,18 +136,18 @@ mod tests {
     async fn the_watch_counts_existing_new_and_deleted_workers() -> Result<(), Cause> {
         let dir = tempfile::tempdir()?;
         let (store, mut client) = start_alone(dir.path()).await?;
-        let worker = |name: &str| Key::of_bytes(format!("workers/{name}").as_bytes());
-        client.put(worker("ada"), Value::of_bytes(b"")).await?;
-        client.put(worker("bob"), Value::of_bytes(b"")).await?;
+        let worker = |name: &str| format!("workers/{name}");
+        client.put(worker("ada"), "").await?;
+        client.put(worker("bob"), "").await?;
         let mut watcher = client.clone();
         let mut waiting = pin!(wait_for_workers(&mut watcher, 3));
         assert!(timeout(PAUSE, &mut waiting).await.is_err());
 
         client.delete(worker("bob")).await?;
-        client.put(worker("cyd"), Value::of_bytes(b"")).await?;
+        client.put(worker("cyd"), "").await?;
         assert!(timeout(PAUSE, &mut waiting).await.is_err());
 
-        client.put(worker("dan"), Value::of_bytes(b"")).await?;
+        client.put(worker("dan"), "").await?;
         timeout(DEADLINE, waiting).await??;
         Ok(store.shutdown().await?)
     }

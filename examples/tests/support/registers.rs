@@ -130,7 +130,7 @@ impl Register {
     async fn read(&self, client: &mut KvClient) -> bool {
         let key = &self.key;
         let before = self.seen.load(Ordering::SeqCst);
-        let Ok(answer) = client.get(key.key().into()).await else {
+        let Ok(answer) = client.get(key.key()).await else {
             self.counts.failed.fetch_add(1, Ordering::Relaxed);
             return false;
         };

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expiry, KeyRange, LeaseId, Operation, Value};
+use super::{CanonicalKey, Expiry, KeyRange, LeaseId, Operation, Value};
 
 /// Compares a field of some keys with a constant. It holds if the comparison is true for all keys in the range.
 ///
@@ -64,14 +64,14 @@ pub enum Field {
 impl Condition {
     /// A condition on one key, after the earlier operations of its transaction.
     #[must_use]
-    pub fn new(canonical: &[u8], comparison: Comparison, field: Field) -> Self {
-        Self { keys: KeyRange::key(canonical), comparison, field, ignores_own_writes: false }
+    pub fn new(key: impl Into<CanonicalKey>, comparison: Comparison, field: Field) -> Self {
+        Self { keys: KeyRange::key(key), comparison, field, ignores_own_writes: false }
     }
 
     /// Holds if the key exists, or with `false`, if it does not. Only a missing key has the version 0.
     #[must_use]
-    pub fn exists(canonical: &[u8], exists: bool) -> Self {
-        Self::new(canonical, if exists { Comparison::NotEqual } else { Comparison::Equal }, Field::Version(0))
+    pub fn exists(key: impl Into<CanonicalKey>, exists: bool) -> Self {
+        Self::new(key, if exists { Comparison::NotEqual } else { Comparison::Equal }, Field::Version(0))
     }
 
     /// Returns the size of the keys and the constant, for the limit on the size of a transaction.

@@ -2,16 +2,14 @@
 
 use std::fmt;
 
-use bytes::Bytes;
-
-use super::{Key, KeyRange, OperationOutcome, Outcomes};
+use super::{CanonicalKey, Key, KeyRange, OperationOutcome, Outcomes};
 
 /// The Python literal, or the canonical bytes in hexadecimal if there is none.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.to_literal() {
             Some(literal) => literal.fmt(f),
-            None => write!(f, "<key {}>", base16ct::lower::encode_string(&self.canonical)),
+            None => write!(f, "<key {}>", base16ct::lower::encode_string(self.canonical.as_raw())),
         }
     }
 }
@@ -19,7 +17,7 @@ impl fmt::Display for Key {
 /// In the syntax of `raftkv client`, such as `b'jobs/' --prefix`.
 impl fmt::Display for KeyRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = |canonical: &Bytes| Key { canonical: canonical.clone(), literal: None };
+        let key = |canonical: &CanonicalKey| Key { canonical: canonical.clone(), literal: None };
         let start = key(&self.start);
         match &self.end {
             // The special forms come first, because the general ones below would match them too.

@@ -44,7 +44,7 @@ impl Operation<&[u8]> {
             | Self::PublishUrls { .. } => 0,
         };
         // A timer has a copy of the key.
-        self.key().map_or(0, |key| key.canonical.len()).saturating_add(created + ITEM_BYTES)
+        self.key().map_or(0, |key| key.canonical.as_raw().len()).saturating_add(created + ITEM_BYTES)
     }
 }
 

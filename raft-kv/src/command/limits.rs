@@ -3,8 +3,6 @@
 //! The state machine checks each command with `size_error` before it applies it. The check needs no state, so a client
 //! can make it before it sends the command. `work.rs` has the limit on the work of a command.
 
-use bytes::Bytes;
-
 use super::{Condition, Key, KvQuery, Operation, Operations, QueryReply};
 
 /// The maximum length of a key's canonical bytes, and of its literal: 64 KiB each.
@@ -83,7 +81,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
         let (key, values) = self.parts()?;
-        if key.canonical.as_ref().len().max(literal_len(key)) > KEY_BYTES_MAX {
+        if key.canonical.as_raw().len().max(literal_len(key)) > KEY_BYTES_MAX {
             return Some("the key is too large: the limit is 64 KiB");
         }
         if values.into_iter().any(|value| value.len() > VALUE_BYTES_MAX) {
@@ -108,7 +106,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
             | Self::Add { .. }
             | Self::Edit { .. }
             | Self::Copy { .. } => self.parts().map_or(0, |(key, values)| {
-                let key_bytes = key.canonical.as_ref().len().saturating_add(literal_len(key));
+                let key_bytes = key.canonical.as_raw().len().saturating_add(literal_len(key));
                 values.into_iter().map(<[u8]>::len).fold(key_bytes, usize::saturating_add)
             }),
             Self::Read { query, expected } => {
@@ -158,7 +156,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
             }
             Self::CompareAndSwap { key, expected, new } => Some((key, [expected.as_ref(), new.as_ref()])),
             Self::Edit { key, edit } => Some((key, [edit.bytes(), &[]])),
-            Self::Copy { key, source } => Some((key, [source, &[]])),
+            Self::Copy { key, source } => Some((key, [source.as_raw(), &[]])),
             Self::Read { .. }
             | Self::If { .. }
             | Self::DeleteRange { .. }
@@ -181,10 +179,10 @@ impl KvQuery {
     /// Returns the size of the keys in this query.
     fn bytes(&self) -> usize {
         match self {
-            Self::Get { key } | Self::Written { key } => key.len(),
+            Self::Get { key } | Self::Written { key } => key.as_raw().len(),
             Self::Range(range) => range.keys.bytes(),
             Self::Events { keys, .. } => keys.bytes(),
-            Self::Lease { keys_from, .. } => keys_from.as_ref().map_or(0, Bytes::len),
+            Self::Lease { keys_from, .. } => keys_from.as_ref().map_or(0, |key| key.as_raw().len()),
             Self::Leases { .. } | Self::Status | Self::Users(_) => 0,
         }
     }

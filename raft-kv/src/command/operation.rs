@@ -11,8 +11,8 @@ use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Condition, Edit, EditError, Expiry, HistoryLimits, InlineList, Key, KeyRange, KvQuery, Lease, LeaseId, QueryReply,
-    StoreError, Value,
+    CanonicalKey, Condition, Edit, EditError, Expiry, HistoryLimits, InlineList, Key, KeyRange, KvQuery, Lease,
+    LeaseId, QueryReply, StoreError, Value,
 };
 use crate::users::UserChange;
 use raft_typed::internals::ByteField;
@@ -97,7 +97,7 @@ pub enum Operation<B = Bytes> {
         /// The key that is written.
         key: Key<B>,
         /// The canonical key that is read.
-        source: Bytes,
+        source: CanonicalKey,
     },
     /// Removes the keys in a range: [`OperationOutcome::DeletedRange`]. Their number is
     /// [limited](StoreError::TooMuchWork) only if a later operation of the transaction may abort it.
@@ -223,8 +223,8 @@ pub enum OperationOutcome {
 impl Operation {
     /// Stores a permanent value.
     #[must_use]
-    pub const fn put(key: Key, value: Value) -> Self {
-        Self::Write { key, value: Some(value), expiry: Expiry::Never }
+    pub fn put(key: impl Into<Key>, value: impl Into<Value>) -> Self {
+        Self::Write { key: key.into(), value: Some(value.into()), expiry: Expiry::Never }
     }
 
     /// Answers a query, and accepts any reply.

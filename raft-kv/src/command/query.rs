@@ -5,16 +5,14 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EventDetail, EventPage, InlineList, KeyRange, Lease, LeaseId, LeasePage, RangePage, RangeQuery, StoreError,
-    StoreStatus, Value,
+    CanonicalKey, EventDetail, EventPage, InlineList, KeyRange, Lease, LeaseId, LeasePage, RangePage, RangeQuery,
+    StoreError, StoreStatus, Value,
 };
 use crate::users::{UserQuery, UserReply};
 use raft_typed::codec::{self, CodecError};
-use raft_typed::internals::ByteField;
 
 /// A read of the store. A request is an [`InlineList`] of them, see [`KvMachine::read`](crate::KvMachine::read).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,14 +20,12 @@ pub enum KvQuery {
     /// Returns the value of a key.
     Get {
         /// The canonical key.
-        #[serde(deserialize_with = "ByteField::read")]
-        key: Bytes,
+        key: CanonicalKey,
     },
     /// Returns the last block that wrote a key.
     Written {
         /// The canonical key.
-        #[serde(deserialize_with = "ByteField::read")]
-        key: Bytes,
+        key: CanonicalKey,
     },
     /// Returns records, or the first [slice](RangePage) of them.
     Range(Box<RangeQuery>),
@@ -50,7 +46,7 @@ pub enum KvQuery {
         /// The lease.
         id: LeaseId,
         /// The first of its canonical keys to return; `None` returns no keys.
-        keys_from: Option<Bytes>,
+        keys_from: Option<CanonicalKey>,
     },
     /// Returns up to [`PAGE_ITEMS_MAX`](super::PAGE_ITEMS_MAX) leases, in the order of their ids.
     Leases {

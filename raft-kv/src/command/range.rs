@@ -7,7 +7,7 @@
 //! # use raft_kv::store::{KeyRange, KvQuery, QueryReply, RangePage, RangeQuery};
 //! # use raft_kv::KvMachine;
 //! # let machine = KvMachine::default();
-//! let mut query = RangeQuery::new(KeyRange::prefix(b"jobs/"));
+//! let mut query = RangeQuery::new(KeyRange::prefix("jobs/"));
 //! let mut all = RangePage::default();
 //! while let Some(QueryReply::Range(slice)) = machine.read(&[KvQuery::Range(query.clone().into())]).pop() {
 //!     if query.add_slice(*slice, &mut all) {
@@ -23,16 +23,16 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{KeyRecord, RecordMeta, Value};
+use super::{CanonicalKey, KeyRecord, RecordMeta, Value};
 use crate::literal::Literal;
 
-/// The canonical keys from `start` up to, but without, `end`.
+/// The keys from `start` up to, but without, `end`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The first key.
-    pub start: Bytes,
+    pub start: CanonicalKey,
     /// `None` if the range has no end.
-    pub end: Option<Bytes>,
+    pub end: Option<CanonicalKey>,
 }
 
 /// Selects records: it filters, then sorts, and then limits them.
@@ -88,30 +88,30 @@ pub struct RangePage {
     pub revision: u64,
     /// The key with which the next slice begins; `None` after the last slice. A transaction has no slices.
     #[doc(hidden)]
-    pub next_slice: Option<Bytes>,
+    pub next_slice: Option<CanonicalKey>,
 }
 
 impl KeyRange {
     /// All keys.
-    pub const ALL: Self = Self { start: Bytes::new(), end: None };
+    pub const ALL: Self = Self { start: CanonicalKey::from_raw(Bytes::new()), end: None };
 
     /// One key.
     #[must_use]
-    pub fn key(canonical: &[u8]) -> Self {
-        // The next greater key is this one with a zero byte appended. Both bounds share its allocation.
-        let end = Bytes::from([canonical, &[0]].concat());
-        Self { start: end.slice(..canonical.len()), end: Some(end) }
+    pub fn key(key: impl Into<CanonicalKey>) -> Self {
+        let start = key.into();
+        Self { end: Some(successor(&start)), start }
     }
 
-    /// The keys that begin with these bytes.
+    /// The keys that begin with `prefix`, and have its type.
     #[must_use]
-    pub fn prefix(prefix: &[u8]) -> Self {
+    pub fn prefix(prefix: impl Into<CanonicalKey>) -> Self {
+        let start = prefix.into();
         // The end is the prefix with its last byte increased. Bytes of 0xff cannot be increased, and are dropped first.
         // If no byte remains, the range has no end.
-        let mut end = prefix.to_vec();
+        let mut end = start.as_raw().to_vec();
         let last = std::iter::from_fn(|| end.pop()).find_map(|byte| byte.checked_add(1));
         end.extend(last);
-        Self { start: Bytes::copy_from_slice(prefix), end: last.map(|_| end.into()) }
+        Self { start, end: last.map(|_| CanonicalKey::from_raw(end.into())) }
     }
 
     /// The keys of type bytes in a range of etcd. An empty `range_end` means one key, and a zero byte means no end.
@@ -120,10 +120,10 @@ impl KeyRange {
     pub fn of_etcd(key: &[u8], range_end: &[u8]) -> Self {
         let start = Literal::key_of_bytes(key);
         match range_end {
-            [] => Self::key(&start),
+            [] => Self::key(start),
             // The range still ends with the keys of type bytes, because etcd's clients see no others.
-            [0] => Self { start: start.into(), ..Self::prefix(&Literal::key_of_bytes(b"")) },
-            end => Self { start: start.into(), end: Some(Literal::key_of_bytes(end).into()) },
+            [0] => Self { start, ..Self::prefix(Literal::key_of_bytes(b"")) },
+            end => Self { start, end: Some(Literal::key_of_bytes(end)) },
         }
     }
 
@@ -137,29 +137,49 @@ impl KeyRange {
 
     /// The keys of this range that are greater than a key.
     #[must_use]
-    pub fn after(self, canonical: &[u8]) -> Self {
-        Self { start: self.start.max([canonical, &[0]].concat().into()), ..self }
+    pub fn after(self, key: impl Into<CanonicalKey>) -> Self {
+        Self { start: self.start.max(successor(&key.into())), ..self }
     }
 
     /// Whether a key is in this range.
     #[must_use]
-    pub fn contains(&self, canonical: &[u8]) -> bool {
-        *canonical >= *self.start && self.ends_after(canonical)
+    pub fn contains(&self, key: impl Into<CanonicalKey>) -> bool {
+        self.contains_raw(key.into().as_raw())
     }
 
     /// The key, if this range has room for exactly one.
     #[must_use]
-    pub fn single(&self) -> Option<&[u8]> {
-        self.end.as_ref()?.strip_suffix(&[0]).filter(|key| *key == self.start)
+    pub fn single(&self) -> Option<&CanonicalKey> {
+        let is_single = self.end.as_ref()?.as_raw().strip_suffix(&[0]) == Some(self.start.as_raw());
+        is_single.then_some(&self.start)
+    }
+
+    pub(crate) fn contains_raw(&self, canonical: &[u8]) -> bool {
+        canonical >= self.start.as_raw() && self.ends_after(canonical)
     }
 
     /// Returns whether the key is below the end of this range. It does not check the start.
     pub(crate) fn ends_after(&self, canonical: &[u8]) -> bool {
-        self.end.as_ref().is_none_or(|end| *canonical < **end)
+        self.raw_end().is_none_or(|end| canonical < end)
+    }
+
+    pub(crate) fn raw_end(&self) -> Option<&[u8]> {
+        self.end.as_ref().map(CanonicalKey::as_raw)
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.start.len().saturating_add(self.end.as_ref().map_or(0, Bytes::len))
+        self.start.as_raw().len().saturating_add(self.raw_end().map_or(0, <[u8]>::len))
+    }
+}
+
+/// Returns the next greater key, which is this one with a zero byte appended.
+fn successor(key: &CanonicalKey) -> CanonicalKey {
+    CanonicalKey::from_raw([key.as_raw(), &[0]].concat().into())
+}
+
+impl From<KeyRange> for RangeQuery {
+    fn from(keys: KeyRange) -> Self {
+        Self::new(keys)
     }
 }
 
@@ -205,7 +225,7 @@ impl RangeQuery {
         } else if next_slice.is_none() || all.records.len() / 2 > self.records_max() {
             // Any slice may have the first records, so they are sorted at the end. Sorting also at twice the limit
             // bounds the memory, without a sort per slice.
-            all.more |= self.sort_and_limit(&mut all.records, |it| (&it.key.canonical, &it.meta, &it.value.0));
+            all.more |= self.sort_and_limit(&mut all.records, |it| (it.key.canonical.as_raw(), &it.meta, &it.value.0));
         }
 
         // The next slice reads the same revision as the first one, even if the store changes meanwhile.
@@ -221,7 +241,7 @@ impl RangeQuery {
     pub fn select(&self, mut records: Vec<KeyRecord>, revision: u64) -> RangePage {
         let count = u64::try_from(records.len()).unwrap_or(u64::MAX);
         records.retain(|record| self.selects(&record.meta));
-        let more = self.sort_and_limit(&mut records, |it| (&it.key.canonical, &it.meta, &it.value.0));
+        let more = self.sort_and_limit(&mut records, |it| (it.key.canonical.as_raw(), &it.meta, &it.value.0));
         RangePage { records, count, more, revision, next_slice: None }
     }
 
@@ -296,11 +316,17 @@ mod tests {
 
     #[test]
     fn a_prefix_ends_after_its_last_byte_that_can_be_increased() {
-        let end = |prefix: &[u8]| KeyRange::prefix(prefix).end.map(|end| end.to_vec());
+        let end = |prefix: &[u8]| KeyRange::prefix(CanonicalKey::copy_from_raw(prefix)).raw_end().map(<[u8]>::to_vec);
         assert_eq!(
             [end(b"ab"), end(b"a\xff\xff"), end(b"\xff"), end(b"")],
             [Some(b"ac".into()), Some(b"b".into()), None, None]
         );
-        assert_eq!([KeyRange::key(b"a").single(), KeyRange::prefix(b"a").single()], [Some(&b"a"[..]), None]);
+        assert_eq!(
+            [
+                KeyRange::key(Literal::key_of_bytes(b"a")).single(),
+                KeyRange::prefix(Literal::key_of_bytes(b"a")).single()
+            ],
+            [Some(&Literal::key_of_bytes(b"a")), None]
+        );
     }
 }

@@ -7,11 +7,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_core::machine::LogTime;
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Value};
+use super::{CanonicalKey, Key, Value};
 
 /// A key with its value, at one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,7 +123,7 @@ pub struct LeasePage {
     /// `None` if the lease does not exist.
     pub lease: Option<Lease>,
     /// The canonical keys that are attached to it, in order.
-    pub keys: Vec<Bytes>,
+    pub keys: Vec<CanonicalKey>,
     /// Whether more keys follow.
     pub more: bool,
 }

@@ -165,7 +165,7 @@ fn condition_work(condition: &Condition) -> usize {
 /// than the canonical bytes counts for a whole transaction of such writes.
 fn key_work(key: &Key<&[u8]>) -> usize {
     let literal_len = key.literal.map_or(0, <[u8]>::len);
-    let excess = literal_len.saturating_sub(key.canonical.len().saturating_mul(LENGTH_RATIO_MAX));
+    let excess = literal_len.saturating_sub(key.canonical.as_raw().len().saturating_mul(LENGTH_RATIO_MAX));
     excess.saturating_mul(TRANSACTION_OPERATIONS_MAX)
 }
 
@@ -179,7 +179,6 @@ const LENGTH_RATIO_MAX: usize = 17;
 mod tests {
     use raft_typed::session::Sessions;
 
-    use bytes::Bytes;
     use raft_core::StateMachine as _;
 
     use super::*;
@@ -211,7 +210,7 @@ mod tests {
         assert!(is_accepted(vec![page(4096); 6]) && is_accepted(vec![page(10); 1024]));
         assert!(!is_accepted(vec![page(4096); 9]) && !is_accepted(vec![page(100); 1024]));
         assert_eq!([1, 1024].map(|count| needs(vec![page(u64::MAX); count]).work), [CommandNeeds::WORK_MAX; 2]);
-        assert!(is_accepted(vec![Operation::read(KvQuery::Get { key: Bytes::new() }); 1024]));
+        assert!(is_accepted(vec![Operation::read(KvQuery::Get { key: "".into() }); 1024]));
     }
 
     #[test]

@@ -25,6 +25,7 @@ use num_bigint::BigInt;
 
 use super::number::{MAX_DIGITS, is_too_long};
 use super::{Literal, MAX_NESTING, Unhashable};
+use crate::command::CanonicalKey;
 
 impl Literal {
     /// Encodes this literal exactly. Unlike [`key`](Literal::key), the encoding distinguishes `True` from `1`, and
@@ -317,7 +318,7 @@ impl<'a> Decoder<'a> {
     /// equal elements.
     fn set(&mut self, depth: usize) -> Result<Vec<Literal>> {
         let mut items = Vec::new();
-        let mut last: Option<Vec<u8>> = None;
+        let mut last: Option<CanonicalKey> = None;
         for _ in 0..self.length()? {
             let (item, key) = self.hashable(depth)?;
             if last.as_ref().is_some_and(|last| *last >= key) {
@@ -346,7 +347,7 @@ impl<'a> Decoder<'a> {
 
     /// Reads an element of a set or a key of a dict, and returns it with its canonical bytes. `depth` is that of the
     /// container.
-    fn hashable(&mut self, depth: usize) -> Result<(Literal, Vec<u8>)> {
+    fn hashable(&mut self, depth: usize) -> Result<(Literal, CanonicalKey)> {
         let item = self.literal(depth + 1)?;
         item.check_hashable().map_err(|source| LiteralDecodeError::Unhashable { at: self.at(), source })?;
         let key = item.key();

@@ -37,6 +37,7 @@
 use num_bigint::{BigInt, Sign};
 
 use super::Literal;
+use crate::command::CanonicalKey;
 
 impl Literal {
     /// Returns the canonical bytes of this literal. Values that are equal in Python, such as `1`, `1.0` and `True`,
@@ -45,25 +46,25 @@ impl Literal {
     /// * All NaNs are equal.
     /// * The bytes sort by type, numbers by value, strings by code point, and lists and tuples element by element.
     /// * If a string is a prefix of another, so are its canonical bytes. So a scan by prefix reads a range of keys.
-    pub fn key(&self) -> Vec<u8> {
+    pub fn key(&self) -> CanonicalKey {
         match self {
             // Nothing follows a string that is the whole literal, so it needs no end mark. That preserves its prefixes.
-            Literal::Str(text) => [&[STR], text.as_bytes()].concat(),
+            Literal::Str(text) => CanonicalKey::from_raw([&[STR], text.as_bytes()].concat().into()),
             Literal::Bytes(bytes) => Self::key_of_bytes(bytes),
-            _ => element_key(self),
+            _ => CanonicalKey::from_raw(element_key(self).into()),
         }
     }
 
     /// The [`key`](Literal::key) of the literal `b'...'` that has these bytes.
     #[must_use]
-    pub fn key_of_bytes(bytes: &[u8]) -> Vec<u8> {
-        [&[BYTES], bytes].concat()
+    pub fn key_of_bytes(bytes: &[u8]) -> CanonicalKey {
+        CanonicalKey::from_raw([&[BYTES], bytes].concat().into())
     }
 
     /// Reverses [`key`](Literal::key) for a str or bytes. No other literal has the same canonical bytes as these.
     #[must_use]
-    pub fn from_text_key(canonical: &[u8]) -> Option<Self> {
-        match canonical {
+    pub fn from_text_key(canonical: &CanonicalKey) -> Option<Self> {
+        match canonical.as_raw() {
             [STR, text @ ..] => str::from_utf8(text).ok().map(|text| Self::Str(text.into())),
             [BYTES, bytes @ ..] => Some(Self::Bytes(bytes.into())),
             _ => None,
@@ -247,7 +248,7 @@ mod tests {
     use super::*;
 
     fn key(text: &str) -> Vec<u8> {
-        Literal::parse(text).unwrap().key()
+        Literal::parse(text).unwrap().key().as_raw().to_vec()
     }
 
     #[test]
@@ -390,7 +391,7 @@ mod tests {
             prop_assert_eq!(short.key().cmp(&other.key()), expected);
             let inside = |literal: &Literal| Literal::List(vec![literal.clone()]).key();
             prop_assert_eq!(inside(&short).cmp(&inside(&other)), expected);
-            prop_assert!(Literal::Str(left + &right).key().starts_with(&short.key()));
+            prop_assert!(Literal::Str(left + &right).key().as_raw().starts_with(short.key().as_raw()));
         }
 
         #[test]

@@ -498,7 +498,7 @@ mod tests {
                 let deepest = Literal::parse(&nested(open, MAX_NESTING, "1+2j", close)).unwrap();
                 assert_eq!(read(&deepest.to_string()), Ok(deepest.to_string()));
                 assert_eq!(Literal::decode(&deepest.encode()).as_ref(), Ok(&deepest));
-                assert!(!deepest.key().is_empty());
+                assert!(!deepest.key().as_raw().is_empty());
                 let error = Literal::parse(&nested(open, MAX_NESTING + 1, "1", close)).unwrap_err();
                 assert_eq!(error.kind, LiteralErrorKind::TooDeep);
             }

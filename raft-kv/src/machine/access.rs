@@ -51,18 +51,18 @@ impl Store {
             // Renewing a lease needs the permission for all its keys. So a user who could attach a key to the lease of
             // another user would keep that user from renewing it.
             Operation::Write { key, expiry: Expiry::Lease(id), .. } => {
-                rights.cover_key(key.canonical, Write) && self.allows_lease(rights, *id, Write)
+                rights.cover_key(key.canonical.as_raw(), Write) && self.allows_lease(rights, *id, Write)
             }
-            Operation::Write { key, .. } | Operation::Delete { key } => rights.cover_key(key.canonical, Write),
+            Operation::Write { key, .. } | Operation::Delete { key } => rights.cover_key(key.canonical.as_raw(), Write),
             // Their outcomes reveal the value, so they count as reads too.
             Operation::CompareAndSwap { key, .. } | Operation::Add { key, .. } | Operation::Edit { key, .. } => {
-                rights.cover_key(key.canonical, ReadWrite)
+                rights.cover_key(key.canonical.as_raw(), ReadWrite)
             }
             Operation::Copy { key, source } => {
                 // The copy gets the lifetime of its source, so it may attach a key to a lease.
-                let lease = self.get(source).and_then(|stored| stored.lifetime().lease());
-                rights.cover_key(key.canonical, Write)
-                    && rights.cover_key(source, Read)
+                let lease = self.get(source.as_raw()).and_then(|stored| stored.lifetime().lease());
+                rights.cover_key(key.canonical.as_raw(), Write)
+                    && rights.cover_key(source.as_raw(), Read)
                     && lease.is_none_or(|id| self.allows_lease(rights, id, Write))
             }
             Operation::DeleteRange { keys } => rights.cover_range(keys, Write),
@@ -73,7 +73,7 @@ impl Store {
             Operation::GrantLease { .. } => true,
             // These decide when the keys of the lease are deleted.
             Operation::RenewLease { id } | Operation::RevokeLease { id } => self.allows_lease(rights, *id, Write),
-            Operation::Compact { .. } => rights.cover_key(&Literal::key_of_bytes(COMPACTION_KEY), Write),
+            Operation::Compact { .. } => rights.cover_key(Literal::key_of_bytes(COMPACTION_KEY).as_raw(), Write),
             // Only operators and users with the role root may send these. `Users::check` accepts them without this
             // check.
             Operation::LimitHistory { .. } | Operation::ChangeUsers(_) | Operation::PublishUrls { .. } => false,
@@ -82,7 +82,7 @@ impl Store {
 
     fn allows_query(&self, rights: &Rights<'_>, query: &KvQuery) -> bool {
         match query {
-            KvQuery::Get { key } | KvQuery::Written { key } => rights.cover_key(key, Read),
+            KvQuery::Get { key } | KvQuery::Written { key } => rights.cover_key(key.as_raw(), Read),
             KvQuery::Range(range) => rights.cover_range(&range.keys, Read),
             KvQuery::Events { keys, .. } => rights.cover_range(keys, Read),
             KvQuery::Lease { id, keys_from: Some(_) } => self.allows_lease(rights, *id, Read),

@@ -16,12 +16,10 @@
 //! at the end of the gap, but finds the revision up to which its keys are unchanged. The watch continues at the
 //! earliest of these revisions.
 
-use bytes::Bytes;
-
 use super::ranges::KnownKey;
 use super::store::Store;
 use super::work_limit::WorkLimit;
-use crate::command::KeyRange;
+use crate::command::{CanonicalKey, KeyRange};
 use crate::watch::{GapProof, ProofOutcome};
 
 impl Store {
@@ -42,7 +40,7 @@ impl Store {
         // Revision 0 includes the keys whose deletion is in the history.
         for KnownKey { canonical, current, last_change } in self.keys_at(&keys, 0) {
             if work_limit.is_exceeded() {
-                next_slice = Some(Bytes::copy_from_slice(canonical));
+                next_slice = Some(CanonicalKey::copy_from_raw(canonical));
                 break;
             }
             work_limit.scan(canonical);
@@ -57,7 +55,8 @@ impl Store {
         // The tombstones of these keys belong to the same slice. Otherwise a deletion could move from the history to
         // the tombstones in between, and be seen in neither. Their budget limits this work.
         let slice = KeyRange { start: keys.start, end: next_slice.clone().or_else(|| keys.end.clone()) };
-        let mut deleted = tombstones.keys_from(&slice.start).take_while(|(canonical, _)| slice.ends_after(canonical));
+        let mut deleted =
+            tombstones.keys_from(slice.start.as_raw()).take_while(|(canonical, _)| slice.ends_after(canonical));
         if deleted.any(|(_, tombstone)| misses_deletion(tombstone.deleted) || misses_write(tombstone.written)) {
             return ProofOutcome::Failed;
         }

@@ -21,7 +21,7 @@ use std::iter;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::count;
 use super::hash_sum::HashSum;
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
@@ -39,7 +39,7 @@ pub(super) struct History {
     /// The number of the next change.
     end: u64,
     /// The missing keys whose deletion is in the history, with its number.
-    deleted: BTreeMap<CanonicalKey, u64>,
+    deleted: BTreeMap<CompactKey, u64>,
     /// Invariant: the sum of the sizes of all changes.
     bytes: usize,
     /// Invariant: the sum of their hashes.
@@ -52,7 +52,7 @@ pub(super) type Chunk = VecDeque<Change>;
 /// A write or a deletion of one key, with its old and its new record. Invariant: `before` or `after` exists.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
-    pub(super) canonical: CanonicalKey,
+    pub(super) canonical: CompactKey,
     pub(super) revision: u64,
     pub(super) before: Option<StoredValue>,
     pub(super) after: Option<StoredValue>,
@@ -99,7 +99,7 @@ impl History {
     /// Appends a change. `before` is `None` if it creates the key, and `after` is `None` if it deletes the key.
     pub(super) fn push(
         &mut self,
-        canonical: CanonicalKey,
+        canonical: CompactKey,
         revision: u64,
         before: Option<Slot>,
         after: Option<StoredValue>,
@@ -132,7 +132,7 @@ impl History {
     }
 
     /// Undoes [`push`](Self::push). Returns the key, and its previous state.
-    pub(super) fn pop_newest(&mut self) -> Option<(CanonicalKey, Option<Slot>)> {
+    pub(super) fn pop_newest(&mut self) -> Option<(CompactKey, Option<Slot>)> {
         let change = Arc::make_mut(self.chunks.back_mut()?).pop_back()?;
         self.chunks.pop_back_if(|chunk| chunk.is_empty());
         self.end = self.end.saturating_sub(1);
@@ -256,7 +256,7 @@ impl History {
         for change in later.filter(|change| change.before.is_none() || change.after.is_none()) {
             work_limit.check().ok()?;
             work_limit.scan(&change.canonical);
-            if keys.contains(&change.canonical) {
+            if keys.contains_raw(&change.canonical) {
                 let has_created = change.before.is_none();
                 count = if has_created { count.checked_sub(1)? } else { count + 1 };
             }
@@ -266,7 +266,7 @@ impl History {
 
     /// Returns the missing keys from `start` on that an earlier revision may have, each with the number of its
     /// deletion.
-    pub(super) fn deleted_from(&self, start: &[u8]) -> impl Iterator<Item = (&CanonicalKey, u64)> + use<'_> {
+    pub(super) fn deleted_from(&self, start: &[u8]) -> impl Iterator<Item = (&CompactKey, u64)> + use<'_> {
         self.deleted
             .range::<[u8], _>((Bound::Included(start), Bound::Unbounded))
             .map(|(canonical, number)| (canonical, *number))

@@ -22,7 +22,7 @@ use std::time::Duration;
 use raft_core::LogIndex;
 
 use super::KvMachine;
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::store::Store;
 use super::stored::{Slot, ValueRecord};
 use crate::command::{KEY_BYTES_MAX, Lease, LeaseId, Lifetime, RecordMeta, TEXT_BYTES_MAX, Value};
@@ -86,7 +86,7 @@ struct Importer {
     store: Store,
     quota: u64,
     /// The keys whose newest change is a deletion.
-    deleted: BTreeSet<CanonicalKey>,
+    deleted: BTreeSet<CompactKey>,
     /// The revision of the change that was read last, and the position within it.
     position: (u64, u64),
 }
@@ -163,7 +163,7 @@ impl Importer {
 
         let pair = Fields::of(pair)?;
         let key = pair.bytes(1);
-        let canonical = CanonicalKey::from(&Literal::key_of_bytes(key)[..]);
+        let canonical = CompactKey::from(Literal::key_of_bytes(key).as_raw());
         // `etcdutl snapshot restore --bump-revision` writes a change without a key.
         if key.is_empty() {
             return Ok(());
@@ -182,7 +182,7 @@ impl Importer {
     }
 
     /// Adds a key with its current value. `revision` is that under which etcd has stored the change.
-    fn add_pair(&mut self, canonical: &CanonicalKey, pair: Fields<'_>, revision: u64) -> Result<(), ImportError> {
+    fn add_pair(&mut self, canonical: &CompactKey, pair: Fields<'_>, revision: u64) -> Result<(), ImportError> {
         let [key, value] = [1, 5].map(|tag| pair.bytes(tag));
         let [create_revision, mod_revision, version, lease] = [2, 3, 4, 6].map(|tag| pair.number(tag));
         if mod_revision != revision || create_revision > revision {

@@ -110,7 +110,9 @@ impl Execution<'_> {
                 self.write(key, value.as_ref(), *expiry)?;
                 self.applied()
             }
-            Operation::Delete { key } => OperationOutcome::Deleted { existed: self.store.remove(key.canonical.into()) },
+            Operation::Delete { key } => {
+                OperationOutcome::Deleted { existed: self.store.remove(key.canonical.as_raw().into()) }
+            }
             Operation::CompareAndSwap { key, expected, new } => self.swap(key, expected.0, new.0),
             Operation::Add { key, amount } => self.add(key, *amount),
             Operation::Read { query, expected } => self.read(query, expected.as_deref())?,
@@ -120,7 +122,7 @@ impl Execution<'_> {
                 Err(error) => OperationOutcome::NotEdited(error),
             },
             Operation::Copy { key, source } => {
-                self.copy(key, source)?;
+                self.copy(key, source.as_raw())?;
                 self.applied()
             }
             Operation::DeleteRange { keys } => self.delete_range(keys, will_commit)?,
@@ -171,7 +173,7 @@ impl Execution<'_> {
 
     /// Adds to the number in a key, which keeps its lifetime.
     fn add(&mut self, key: &Key<&[u8]>, amount: i64) -> OperationOutcome {
-        let before = self.store.get(key.canonical).map(StoredValue::value);
+        let before = self.store.get(key.canonical.as_raw()).map(StoredValue::value);
         match Value::plus(before, amount) {
             Some((sum, value)) => {
                 self.store.put(key, &value.0, None, self.at.index);
@@ -185,7 +187,7 @@ impl Execution<'_> {
 
     /// Stores `new` as a permanent value if the key has the bytes of `expected`.
     fn swap(&mut self, key: &Key<&[u8]>, expected: &[u8], new: &[u8]) -> OperationOutcome {
-        match self.store.get(key.canonical) {
+        match self.store.get(key.canonical.as_raw()) {
             Some(stored) if stored.value() == expected => {
                 self.store.put(key, new, Some(Lifetime::Permanent), self.at.index);
                 OperationOutcome::Swapped
@@ -210,7 +212,7 @@ impl Execution<'_> {
         }
 
         // Records are immutable, so a new lifetime needs a copy of the value.
-        let stored = self.store.get(key.canonical).ok_or(StoreError::KeyNotFound)?.clone();
+        let stored = self.store.get(key.canonical.as_raw()).ok_or(StoreError::KeyNotFound)?.clone();
         self.work_limit.spend(stored.value().len());
         self.store_with(key, stored.value(), lifetime)
     }
@@ -227,7 +229,7 @@ impl Execution<'_> {
             // The date has passed. Timers fire only when the time advances, so a stored key would be visible until
             // then.
             Some(Lifetime::Until(date)) if date <= self.store.time.unix => {
-                self.store.remove(key.canonical.into());
+                self.store.remove(key.canonical.as_raw().into());
                 return Ok(());
             }
             // A key on a missing lease would never expire.
@@ -243,7 +245,7 @@ impl Execution<'_> {
     /// Edits the text of a value, and returns its new length.
     fn edit(&mut self, key: &Key<&[u8]>, edit: &Edit) -> Result<u64, EditError> {
         self.work_limit.spend(edit.work());
-        let text = match self.store.get(key.canonical) {
+        let text = match self.store.get(key.canonical.as_raw()) {
             Some(stored) => Some(Value::text(stored.value()).ok_or(EditError::NoText)?),
             None => None,
         };
@@ -260,7 +262,9 @@ impl Execution<'_> {
     /// of a large one starts a *backoff*, during which a delete that may be undone must stay within the work limit.
     fn delete_range(&mut self, keys: &KeyRange, will_commit: WillCommit<'_>) -> Result<OperationOutcome, StoreError> {
         let mut selected = Vec::new();
-        for (canonical, _) in self.store.pairs.starting_at(&keys.start).take_while(|(key, _)| keys.ends_after(key)) {
+        for (canonical, _) in
+            self.store.pairs.starting_at(keys.start.as_raw()).take_while(|(key, _)| keys.ends_after(key))
+        {
             let work = canonical.len().saturating_add(ITEM_WORK);
             self.work_limit.spend(work);
             let is_in_backoff = self.store.time.now < self.store.revisions.backoff_end;
@@ -406,7 +410,7 @@ impl Store {
             Field::LastChange(revision) => {
                 // If the history has no deletion, the key may have been deleted in a revision that the history has
                 // lost. Assuming the newest of those never hides a change.
-                let deleted = keys.single().and_then(|canonical| self.history.deletion_revision(canonical));
+                let deleted = keys.single().and_then(|canonical| self.history.deletion_revision(canonical.as_raw()));
                 Some(deleted.unwrap_or(self.revisions.removed).cmp(revision))
             }
             Field::Value(_) | Field::Text(_) | Field::Expiry(_) => None,

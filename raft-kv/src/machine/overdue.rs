@@ -21,7 +21,7 @@ impl KvMachine {
             return false;
         }
         queries.iter().any(|query| match query.borrow() {
-            KvQuery::Get { key } | KvQuery::Written { key } => store.is_overdue(key, unix),
+            KvQuery::Get { key } | KvQuery::Written { key } => store.is_overdue(key.as_raw(), unix),
             KvQuery::Range(range) => range.revision.is_none() && store.has_overdue_key(&range.keys, unix),
             KvQuery::Events { .. }
             | KvQuery::Lease { .. }
@@ -39,10 +39,10 @@ impl Store {
 
     fn has_overdue_key(&self, keys: &KeyRange, unix: Duration) -> bool {
         if let Some(key) = keys.single() {
-            return self.is_overdue(key, unix);
+            return self.is_overdue(key.as_raw(), unix);
         }
         let mut overdue = self.timers.due_keys(unix);
-        overdue.by_ref().take(CHECKED_KEYS_MAX).any(|key| keys.contains(key)) || overdue.next().is_some()
+        overdue.by_ref().take(CHECKED_KEYS_MAX).any(|key| keys.contains_raw(key)) || overdue.next().is_some()
     }
 }
 

@@ -22,7 +22,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use triomphe::Arc;
 
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::stored::Slot;
 use super::work_limit::WorkLimit;
 use crate::command::KeyRange;
@@ -32,14 +32,14 @@ use crate::command::KeyRange;
 pub(super) struct PairMap {
     /// All leaves but the last one, by their greatest keys. Invariant: none is empty, so removed keys cost a scan
     /// nothing.
-    index: BTreeMap<CanonicalKey, Arc<Leaf>>,
+    index: BTreeMap<CompactKey, Arc<Leaf>>,
     last: Arc<Leaf>,
     len: usize,
 }
 
 /// Pairs in the order of their keys. Invariant: it has at most [`LEAF_LEN_MAX`] pairs. Its capacity follows its length,
 /// so short leaves need not be merged.
-type Leaf = Vec<(CanonicalKey, Slot)>;
+type Leaf = Vec<(CompactKey, Slot)>;
 
 impl PairMap {
     /// Returns the leaves in order, for another thread.
@@ -56,11 +56,11 @@ impl PairMap {
     }
 
     /// The pairs from this key on, in order.
-    pub(super) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = &(CanonicalKey, Slot)> + use<'_> {
-        // Short keys are compared faster as `CanonicalKey` than as slices.
-        let short = CanonicalKey::short(start);
+    pub(super) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = &(CompactKey, Slot)> + use<'_> {
+        // Short keys are compared faster as `CompactKey` than as slices.
+        let short = CompactKey::short(start);
         let indexed = match &short {
-            Some(short) => self.index.range::<CanonicalKey, _>(short..),
+            Some(short) => self.index.range::<CompactKey, _>(short..),
             None => self.index.range::<[u8], _>((Included(start), Unbounded)),
         };
         let mut leaves = indexed.map(|(_, leaf)| leaf).chain([&self.last]).map(|leaf| leaf.as_slice());
@@ -71,22 +71,24 @@ impl PairMap {
         first.get(at..).unwrap_or_default().iter().chain(leaves.flatten())
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(CanonicalKey, Slot)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(CompactKey, Slot)> {
         self.starting_at(&[])
     }
 
     /// Counts the keys in a range by the lengths of the leaves. If that exceeds the work limit, it also returns the first
     /// key that it has not counted.
-    pub(super) fn count(&self, keys: &KeyRange, work_limit: &mut WorkLimit) -> (usize, Option<&CanonicalKey>) {
-        if !keys.ends_after(&keys.start) {
+    pub(super) fn count(&self, keys: &KeyRange, work_limit: &mut WorkLimit) -> (usize, Option<&CompactKey>) {
+        if !keys.ends_after(keys.start.as_raw()) {
             return (0, None);
         }
-        let end = keys.end.as_deref();
+        let end = keys.raw_end();
 
         // These leaves end within the range, and the next one has its end.
         let mut in_whole_leaves = 0;
         let mut next = None;
-        for (greatest, leaf) in self.index.range::<[u8], _>((Included(&*keys.start), end.map_or(Unbounded, Excluded))) {
+        for (greatest, leaf) in
+            self.index.range::<[u8], _>((Included(keys.start.as_raw()), end.map_or(Unbounded, Excluded)))
+        {
             if work_limit.is_exceeded() {
                 next = Some(greatest);
                 break;
@@ -96,13 +98,13 @@ impl PairMap {
         }
         let end = next.map(|next| &next[..]).or(end);
         let in_last_leaf = end.map_or(self.last.len(), |end| self.position_in_leaf(end));
-        (in_whole_leaves + in_last_leaf - self.position_in_leaf(&keys.start), next)
+        (in_whole_leaves + in_last_leaf - self.position_in_leaf(keys.start.as_raw()), next)
     }
 
     /// Inserts or replaces a pair, and returns the previous slot. `new` creates the new slot from the previous one.
     pub(super) fn insert_with(
         &mut self,
-        canonical: &CanonicalKey,
+        canonical: &CompactKey,
         new: impl FnOnce(Option<&Slot>) -> Slot,
     ) -> Option<Slot> {
         let leaf = Arc::make_mut(self.leaf_of(canonical));
@@ -129,7 +131,7 @@ impl PairMap {
     }
 
     /// Adds a key that is greater than all others, without a search. A restore fills the map this way.
-    pub(super) fn push(&mut self, canonical: CanonicalKey, slot: Slot) {
+    pub(super) fn push(&mut self, canonical: CompactKey, slot: Slot) {
         // Leaves stay half full, as after a split.
         if self.last.len() >= LEAF_LEN_MAX / 2 {
             let full = take(&mut self.last);
@@ -139,7 +141,7 @@ impl PairMap {
         self.len = self.len.saturating_add(1);
     }
 
-    pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<Slot> {
+    pub(super) fn remove(&mut self, canonical: &CompactKey) -> Option<Slot> {
         let leaf = self.leaf_of(canonical);
         let at = count_below(leaf, canonical);
         // This check comes first, so that a missing key does not copy a leaf that a snapshot shares.
@@ -164,8 +166,8 @@ impl PairMap {
     }
 
     /// Returns the leaf that has this key, or into which it belongs.
-    fn leaf_of(&mut self, canonical: &CanonicalKey) -> &mut Arc<Leaf> {
-        self.index.range_mut::<CanonicalKey, _>(canonical..).next().map_or(&mut self.last, |(_, leaf)| leaf)
+    fn leaf_of(&mut self, canonical: &CompactKey) -> &mut Arc<Leaf> {
+        self.index.range_mut::<CompactKey, _>(canonical..).next().map_or(&mut self.last, |(_, leaf)| leaf)
     }
 
     /// Returns the number of smaller keys in the leaf of this key.
@@ -186,11 +188,11 @@ impl PairMap {
 ///
 /// It is a linear search that skips whole strides first. Its addresses are known in advance, so its cache misses
 /// overlap, unlike those of a binary search.
-fn count_below<K: Ord + ?Sized>(leaf: &[(CanonicalKey, Slot)], canonical: &K) -> usize
+fn count_below<K: Ord + ?Sized>(leaf: &[(CompactKey, Slot)], canonical: &K) -> usize
 where
-    CanonicalKey: Borrow<K>,
+    CompactKey: Borrow<K>,
 {
-    let is_below = |(key, _): &(CanonicalKey, Slot)| key.borrow() < canonical;
+    let is_below = |(key, _): &(CompactKey, Slot)| key.borrow() < canonical;
     let (strides, _) = leaf.as_chunks::<STRIDE>();
     let skipped = STRIDE * strides.iter().take_while(|[.., last]| is_below(last)).count();
     skipped + leaf.iter().skip(skipped).take_while(|pair| is_below(pair)).count()
@@ -213,10 +215,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::command::CanonicalKey;
     use crate::machine::stored::{StoredValue, tests::RECORD};
 
     /// Short and long keys.
-    fn key(number: u16) -> CanonicalKey {
+    fn key(number: u16) -> CompactKey {
         number.to_be_bytes().repeat(usize::from(number % 2) * 15 + 1)[..].into()
     }
 
@@ -224,7 +227,7 @@ mod tests {
         Slot { stored: StoredValue::new(&RECORD, 0, &mut Vec::new()), last_change }
     }
 
-    fn numbers((canonical, slot): &(CanonicalKey, Slot)) -> (u16, u64) {
+    fn numbers((canonical, slot): &(CompactKey, Slot)) -> (u16, u64) {
         (u16::from_be_bytes([canonical[0], canonical[1]]), slot.last_change)
     }
 
@@ -275,13 +278,13 @@ mod tests {
             start in 0..1100_u16, end in proptest::option::of(0..1100_u16), leaves_per_slice in 0..20_u64
         ) {
             let map = filled(1000);
-            let mut keys = KeyRange { start: key(start).to_vec().into(), end: end.map(|end| key(end).to_vec().into()) };
+            let mut keys = KeyRange { start: CanonicalKey::copy_from_raw(&key(start)), end: end.map(|end| CanonicalKey::copy_from_raw(&key(end))) };
             let mut sum = 0;
             loop {
                 let (counted, next) = map.count(&keys, &mut WorkLimit::of_scan(leaves_per_slice));
                 sum += counted;
                 let Some(next) = next else { break };
-                keys.start = next.to_vec().into();
+                keys.start = CanonicalKey::copy_from_raw(next);
             }
             prop_assert_eq!(sum, (start..end.unwrap_or(1000).min(1000)).len());
         }

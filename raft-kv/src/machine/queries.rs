@@ -19,8 +19,8 @@ use super::stored::StoredValue;
 use super::work_limit::WorkLimit;
 use super::{KvMachine, count};
 use crate::command::{
-    EventPage, InlineList, KvQuery, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX,
-    StoreError, StoreStatus, Value,
+    CanonicalKey, EventPage, InlineList, KvQuery, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply,
+    READ_BYTES_MAX, StoreError, StoreStatus, Value,
 };
 use crate::users::{Caller, UserQuery};
 use crate::watch::{EventQuery, EventSource, GapProof, ProofOutcome};
@@ -93,7 +93,7 @@ impl Store {
         if let [single] = queries
             && let KvQuery::Get { key } = single.borrow()
         {
-            return found(self.get(key).map(StoredValue::value)).into();
+            return found(self.get(key.as_raw()).map(StoredValue::value)).into();
         }
 
         let mut replies = Vec::with_capacity(queries.len());
@@ -102,7 +102,7 @@ impl Store {
         for query in queries {
             let reply = match query.borrow() {
                 KvQuery::Get { key } => {
-                    let value = self.get(key).map(StoredValue::value);
+                    let value = self.get(key.as_raw()).map(StoredValue::value);
                     let bytes = value.map_or(0, <[u8]>::len);
 
                     // The first value is returned even if it exceeds the limit. Otherwise it could never be read.
@@ -133,9 +133,9 @@ impl Store {
     /// Answers one query. Ranges, events and the keys of a lease end early once the work limit is exceeded.
     pub(super) fn answer(&self, query: &KvQuery, work_limit: &mut WorkLimit) -> QueryReply {
         match query {
-            KvQuery::Get { key } => QueryReply::Value { value: self.get(key).map(StoredValue::owned_value) },
+            KvQuery::Get { key } => QueryReply::Value { value: self.get(key.as_raw()).map(StoredValue::owned_value) },
             KvQuery::Written { key } => {
-                let stored = self.get(key);
+                let stored = self.get(key.as_raw());
                 let checksum = stored.map_or(0, StoredValue::checksum);
                 QueryReply::Written { height: stored.map(|stored| stored.contents().written.0), checksum }
             }
@@ -147,7 +147,7 @@ impl Store {
                 page.map_or_else(QueryReply::Failed, |page| QueryReply::Events(page.into()))
             }
             KvQuery::Lease { id, keys_from } => {
-                QueryReply::Lease(self.lease_page(*id, keys_from.as_deref(), work_limit).into())
+                QueryReply::Lease(self.lease_page(*id, keys_from.as_ref().map(CanonicalKey::as_raw), work_limit).into())
             }
             KvQuery::Leases { after } => {
                 let leases: Vec<_> =
@@ -194,7 +194,7 @@ impl Store {
                 break;
             }
             work_limit.reply_with(canonical.len());
-            page.keys.push(Bytes::copy_from_slice(canonical));
+            page.keys.push(CanonicalKey::copy_from_raw(canonical));
         }
         page
     }

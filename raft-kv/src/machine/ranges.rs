@@ -12,21 +12,20 @@
 
 use std::iter;
 
-use bytes::Bytes;
 use raft_core::mark;
 
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::count;
 use super::history::Change;
 use super::store::Store;
 use super::stored::StoredValue;
 use super::work_limit::WorkLimit;
-use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, RangePage, RangeQuery, StoreError};
+use crate::command::{CanonicalKey, EventDetail, EventPage, KeyEvent, KeyRange, RangePage, RangeQuery, StoreError};
 
 /// A key that exists, or whose deletion is in the history.
 #[derive(Clone, Copy)]
 pub(super) struct KnownKey<'a> {
-    pub(super) canonical: &'a CanonicalKey,
+    pub(super) canonical: &'a CompactKey,
     /// `None` if the key is deleted.
     pub(super) current: Option<&'a StoredValue>,
     /// The number of its newest change in the history.
@@ -48,7 +47,7 @@ impl Store {
         for key in self.keys_at(&query.keys, revision) {
             if work_limit.is_exceeded() {
                 mark!(RangeSliced);
-                page.next_slice = Some(Bytes::copy_from_slice(key.canonical));
+                page.next_slice = Some(CanonicalKey::copy_from_raw(key.canonical));
                 break;
             }
             let Some(stored) = self.record_at(key, revision, work_limit) else { continue };
@@ -69,8 +68,11 @@ impl Store {
                     break;
                 }
                 if tries_shortcut
-                    && let Some((rest, next_slice)) =
-                        self.count_without_scan(query.keys.clone().after(key.canonical), revision, &mut count_work)
+                    && let Some((rest, next_slice)) = self.count_without_scan(
+                        query.keys.clone().after(CanonicalKey::copy_from_raw(key.canonical)),
+                        revision,
+                        &mut count_work,
+                    )
                 {
                     page.count += rest;
                     page.next_slice = next_slice;
@@ -101,9 +103,9 @@ impl Store {
         keys: KeyRange,
         revision: u64,
         work_limit: &mut WorkLimit,
-    ) -> Option<(u64, Option<Bytes>)> {
+    ) -> Option<(u64, Option<CanonicalKey>)> {
         let (current, next_slice) = self.pairs.count(&keys, work_limit);
-        let next_slice = next_slice.map(|next| Bytes::copy_from_slice(next));
+        let next_slice = next_slice.map(|next| CanonicalKey::copy_from_raw(next));
         let slice = KeyRange { start: keys.start, end: next_slice.clone().or(keys.end) };
 
         let mut attempt = WorkLimit::of_scan(count(current));
@@ -125,14 +127,14 @@ impl Store {
 
     /// The keys in the range that may have existed at this revision, in order.
     pub(super) fn keys_at<'a>(&'a self, keys: &'a KeyRange, revision: u64) -> impl Iterator<Item = KnownKey<'a>> {
-        let existing = self.pairs.starting_at(&keys.start);
+        let existing = self.pairs.starting_at(keys.start.as_raw());
         let mut existing = existing
             .map(|(canonical, slot)| KnownKey { canonical, current: Some(&slot.stored), last_change: slot.last_change })
             .peekable();
 
         // Only an earlier revision can have keys that are now deleted.
         let is_earlier = revision < self.revision();
-        let deleted = if is_earlier { Some(self.history.deleted_from(&keys.start)) } else { None };
+        let deleted = if is_earlier { Some(self.history.deleted_from(keys.start.as_raw())) } else { None };
         let deleted = deleted.into_iter().flatten();
         let mut deleted =
             deleted.map(|(canonical, last_change)| KnownKey { canonical, current: None, last_change }).peekable();
@@ -215,7 +217,7 @@ impl Store {
             }
 
             work_limit.scan(&change.canonical);
-            if keys.contains(&change.canonical) {
+            if keys.contains_raw(&change.canonical) {
                 page.events.extend(event(change, detail, work_limit));
             }
         }

@@ -23,7 +23,7 @@ mod old_watches;
 mod pressure;
 mod sessions;
 
-type Records = BTreeMap<Bytes, KeyRecord>;
+type Records = BTreeMap<CanonicalKey, KeyRecord>;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -40,7 +40,7 @@ struct Model {
     states: Vec<Records>,
     current: Records,
     /// The block that last wrote each key.
-    heights: BTreeMap<Bytes, u64>,
+    heights: BTreeMap<CanonicalKey, u64>,
     /// The block of the current command.
     height: u64,
     events: Vec<KeyEvent>,
@@ -324,18 +324,18 @@ impl Model {
         OperationOutcome::Added { sum }
     }
 
-    fn value(&self, canonical: &[u8]) -> Option<Value> {
+    fn value(&self, canonical: &CanonicalKey) -> Option<Value> {
         self.current.get(canonical).map(|record| record.value.clone())
     }
 
-    fn written(&self, canonical: &[u8]) -> QueryReply {
+    fn written(&self, canonical: &CanonicalKey) -> QueryReply {
         let Some(KeyRecord { key, value, meta }) = self.current.get(canonical) else {
             return QueryReply::Written { height: None, checksum: 0 };
         };
         let height = self.heights[canonical];
         let record =
             ValueRecord { literal: key.literal.as_deref(), value: &value.0, written: LogIndex(height), meta: *meta };
-        let stored = PairSum::default().hashed(canonical, &record);
+        let stored = PairSum::default().hashed(canonical.as_raw(), &record);
         QueryReply::Written { height: Some(height), checksum: stored.checksum() }
     }
 
@@ -369,10 +369,12 @@ fn key() -> impl Strategy<Value = Key> {
     let names = prop::sample::select(vec!["", "a", "b", "ba", "a key that is too long to be stored inline"]);
     let canonical = prop_oneof![7 => names.prop_map(Bytes::from), 1 => zeros().prop_map(Bytes::from)];
     let literal = prop::option::of(text());
-    (canonical, literal).prop_map(|(canonical, literal)| Key { canonical, literal }).boxed()
+    (canonical, literal)
+        .prop_map(|(canonical, literal)| Key { canonical: CanonicalKey::from_raw(canonical), literal })
+        .boxed()
 }
 
-/// Keys that are often prefixes of each other, with lengths around those that `CanonicalKey` treats differently.
+/// Keys that are often prefixes of each other, with lengths around those that `CompactKey` treats differently.
 fn zeros() -> impl Strategy<Value = Vec<u8>> {
     let zeros = prop_oneof![Just(0_usize), Just(6), Just(14), Just(20)];
     (zeros, proptest::collection::vec(0..2_u8, 0..4)).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
@@ -533,18 +535,20 @@ proptest! {
     ) {
         let mut store = Store::default();
         for key in &keys {
-            store.put(&Key { canonical: key, literal: None }, b"", None, LogIndex(1));
+            store.put(&Key { canonical: CanonicalKey::from_raw(key), literal: None }, b"", None, LogIndex(1));
         }
         let prefix = prefix.unwrap_or_default();
         let all: Vec<&Vec<u8>> = keys
             .iter()
             .filter(|key| key.starts_with(&prefix) && after.as_ref().is_none_or(|after| *key > after))
             .collect();
-        let keys = after.as_deref().into_iter().fold(KeyRange::prefix(&prefix), KeyRange::after);
+        let raw = CanonicalKey::copy_from_raw;
+        let keys = after.as_deref().map(raw).into_iter().fold(KeyRange::prefix(raw(&prefix)), KeyRange::after);
         let query = RangeQuery { limit: limit.into(), ..RangeQuery::new(keys) };
         let page = store.range(&query, &mut WorkLimit::of_query()).unwrap();
         prop_assert_eq!(page.more, all.len() > limit as usize);
-        prop_assert!(page.records.iter().map(|record| &record.key.canonical).eq(all.into_iter().take(limit as usize)));
+        let found = page.records.iter().map(|record| record.key.canonical.as_raw());
+        prop_assert!(found.eq(all.into_iter().take(limit as usize)));
     }
 
     #[test]

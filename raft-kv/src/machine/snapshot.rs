@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::count;
 use super::hash_sum::HashSum;
 use super::history::{Change, History};
@@ -266,7 +266,7 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>, previous: &mut Store) -> R
         store.timers.set_lease(lease);
     }
 
-    let mut previous_key: Option<CanonicalKey> = None;
+    let mut previous_key: Option<CompactKey> = None;
     for _ in 0..pairs {
         let (canonical, stored) = snapshot.next_item(|bytes| decode_pair(bytes, &mut store.sum))?;
         require(previous_key.is_none_or(|key| key < canonical), "the keys are not in order")?;
@@ -293,7 +293,7 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
         let (canonical, revision, before) = snapshot.next_item(|bytes| {
             let (canonical, revision, before): StoredChange<'_> = codec::decode_next(bytes)?;
             let before = before.map(|value| store.sum.hashed(canonical, &value));
-            Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), revision, before))
+            Ok::<_, CodecError>((CompactKey::from(&canonical[..]), revision, before))
         })?;
         require(revision <= newest, "the changes are not in order")?;
         newest = revision;
@@ -322,11 +322,11 @@ fn read_tombstones(
     require(start <= since, "the tombstones have an invalid start")?;
     let mut tombstones = Tombstones::starting_at(start);
     tombstones.forget_before(since);
-    let mut previous_key: Option<CanonicalKey> = None;
+    let mut previous_key: Option<CompactKey> = None;
     for _ in 0..len {
         let (canonical, tombstone) = snapshot.next_item(|bytes| {
             let (canonical, tombstone): (&Bytes, Tombstone) = codec::decode_next(bytes)?;
-            Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), tombstone))
+            Ok::<_, CodecError>((CompactKey::from(&canonical[..]), tombstone))
         })?;
         require(previous_key.is_none_or(|key| key < canonical), "the tombstones are not in order")?;
         require((since..=removed).contains(&tombstone.deleted), "a tombstone has an invalid revision")?;
@@ -336,7 +336,7 @@ fn read_tombstones(
     Ok(tombstones)
 }
 
-fn decode_pair(bytes: &mut &[u8], sum: &mut PairSum) -> Result<(CanonicalKey, StoredValue), CodecError> {
+fn decode_pair(bytes: &mut &[u8], sum: &mut PairSum) -> Result<(CompactKey, StoredValue), CodecError> {
     let (canonical, value): (&Bytes, ValueRecord<'_>) = codec::decode_next(bytes)?;
     Ok((canonical[..].into(), sum.hashed(canonical, &value)))
 }

@@ -19,7 +19,7 @@ use raft_core::machine::{LogTime, TimeGap};
 use raft_core::{LogIndex, NodeId, Term, mark};
 use serde::{Deserialize, Serialize};
 
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::count;
 use super::history::History;
 use super::pair_map::PairMap;
@@ -159,7 +159,7 @@ impl Store {
     /// log index of the command.
     pub(super) fn put(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>, at: LogIndex) {
         let revision = self.open_revision();
-        let canonical = CanonicalKey::from(key.canonical);
+        let canonical = CompactKey::from(key.canonical.as_raw());
 
         // The new record depends on the old one. The closure builds it during the insertion, so one search is enough.
         let mut after = None;
@@ -186,7 +186,7 @@ impl Store {
     }
 
     /// Deletes a key, and appends the change to the history. Returns whether the key existed.
-    pub(super) fn remove(&mut self, canonical: CanonicalKey) -> bool {
+    pub(super) fn remove(&mut self, canonical: CompactKey) -> bool {
         let Some(before) = self.set(&canonical, None) else { return false };
         let revision = self.open_revision();
         self.history.push(canonical, revision, Some(before), None);
@@ -194,7 +194,7 @@ impl Store {
     }
 
     /// Replaces the state of a key without a change in the history. Returns the previous state.
-    pub(super) fn set(&mut self, canonical: &CanonicalKey, slot: Option<Slot>) -> Option<Slot> {
+    pub(super) fn set(&mut self, canonical: &CompactKey, slot: Option<Slot>) -> Option<Slot> {
         let added = slot.as_ref().map(|slot| Share::of(canonical, slot));
         let before = match slot {
             Some(slot) => self.pairs.insert_with(canonical, |_| slot),
@@ -205,13 +205,13 @@ impl Store {
     }
 
     /// Like [`set`](Self::set), for a key that is greater than all others.
-    pub(super) fn push(&mut self, canonical: CanonicalKey, slot: Slot) {
+    pub(super) fn push(&mut self, canonical: CompactKey, slot: Slot) {
         self.account(&canonical, None, Some(Share::of(&canonical, &slot)));
         self.pairs.push(canonical, slot);
     }
 
     /// Updates everything that is derived from the pairs, after one was removed, added or replaced.
-    fn account(&mut self, canonical: &CanonicalKey, removed: Option<Share>, added: Option<Share>) {
+    fn account(&mut self, canonical: &CompactKey, removed: Option<Share>, added: Option<Share>) {
         if let Some(Share { hash, bytes, lifetime, last_change }) = removed {
             self.sum.remove(hash);
             self.bytes = self.bytes.saturating_sub(bytes);

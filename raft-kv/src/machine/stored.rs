@@ -14,7 +14,7 @@ use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 use triomphe::ThinArc;
 
-use crate::command::{Key, KeyRecord, Lifetime, Pair, RecordMeta, Value};
+use crate::command::{CanonicalKey, Key, KeyRecord, Lifetime, Pair, RecordMeta, Value};
 use crate::varint::{append_varint, next_varint};
 
 /// An encoded record. Clones share it.
@@ -124,7 +124,7 @@ impl StoredValue {
     }
 
     pub(super) fn owned_key(&self, canonical: &[u8]) -> Key {
-        Key { canonical: Bytes::copy_from_slice(canonical), literal: self.literal().map(Bytes::copy_from_slice) }
+        Key { canonical: CanonicalKey::copy_from_raw(canonical), literal: self.literal().map(Bytes::copy_from_slice) }
     }
 
     pub(super) fn owned_value(&self) -> Value {

@@ -96,12 +96,12 @@ impl Run {
 
     fn scan(&self, prefix: Option<&str>, after: Option<&str>, limit: u64) -> (Vec<String>, bool) {
         let keys = after
-            .map(str::as_bytes)
+            .map(|after| raw_key(after.to_owned()))
             .into_iter()
-            .fold(KeyRange::prefix(prefix.unwrap_or_default().as_bytes()), KeyRange::after);
+            .fold(KeyRange::prefix(raw_key(prefix.unwrap_or_default().to_owned())), KeyRange::after);
         let reply = self.query(&KvQuery::Range(RangeQuery { limit, ..RangeQuery::new(keys) }.into()));
         let QueryReply::Range(page) = reply else { panic!("{reply:?}") };
-        let keys = page.records.iter().map(|record| String::from_utf8(record.key.canonical.to_vec()).unwrap());
+        let keys = page.records.iter().map(|record| String::from_utf8(record.key.canonical.as_raw().to_vec()).unwrap());
         (keys.collect(), page.more || page.next_slice.is_some())
     }
 
@@ -174,7 +174,7 @@ fn value_of(text: &str) -> Value {
 }
 
 fn raw_key(text: impl Into<Bytes>) -> Key {
-    Key { canonical: text.into(), literal: None }
+    Key { canonical: CanonicalKey::from_raw(text.into()), literal: None }
 }
 
 fn raw_value(text: impl Into<Bytes>) -> Value {
@@ -565,8 +565,8 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     let intact = machine.digest();
     let good = machine.encoded();
     let set = |machine: &mut KvMachine, value: &str| {
-        let canonical = key_of("'b'").canonical[..].into();
-        let Slot { stored, last_change } = machine.store.pairs.get(&key_of("'b'").canonical).unwrap().clone();
+        let canonical = key_of("'b'").canonical.as_raw().into();
+        let Slot { stored, last_change } = machine.store.pairs.get(key_of("'b'").canonical.as_raw()).unwrap().clone();
         let record = ValueRecord { value: &value_of(value).0, ..stored.contents() };
         let damaged = StoredValue::new(&record, stored.hash(), &mut Vec::new());
         machine.store.pairs.insert_with(&canonical, |_| Slot { stored: damaged, last_change });
@@ -839,12 +839,12 @@ fn a_transaction_is_limited_in_number_and_in_size() {
 fn p6_an_undo_copies_no_large_value_even_during_a_snapshot() {
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, Operation::put(raw_key("k"), raw_value(vec![7; 100_000])));
-    let address = run.machine.machine().value(b"k").unwrap().as_ptr();
+    let address = run.machine.machine().value(raw_key("k")).unwrap().as_ptr();
     let frozen = run.machine.snapshot();
     let undone =
         [Operation::put(raw_key("k"), raw_value("v")), Operation::Delete { key: raw_key("k") }, swap("1", "2", "3")];
     assert!(!run.outcomes(session, 2, transaction(undone)).is_committed());
-    assert_eq!(run.machine.machine().value(b"k").unwrap().as_ptr(), address);
+    assert_eq!(run.machine.machine().value(raw_key("k")).unwrap().as_ptr(), address);
     assert!(frozen.into_bytes().is_ok() && run.machine.snapshot().into_bytes().is_ok());
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use raft_core::machine::LogTime;
 
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::hash_sum::HashSum;
 use crate::command::{ITEM_WORK, Lease, LeaseId, Lifetime};
 use raft_typed::codec;
@@ -28,9 +28,9 @@ pub(super) struct Timers {
     /// Invariant: one item per lease, with its deadline in log time.
     lease_deadlines: BTreeSet<(Duration, LeaseId)>,
     /// The keys of each lease. Invariant: no set is empty.
-    attached: BTreeMap<LeaseId, BTreeSet<CanonicalKey>>,
+    attached: BTreeMap<LeaseId, BTreeSet<CompactKey>>,
     /// The keys that expire at a date, in Unix time.
-    key_dates: BTreeSet<(Duration, CanonicalKey)>,
+    key_dates: BTreeSet<(Duration, CompactKey)>,
 }
 
 impl Timers {
@@ -79,16 +79,16 @@ impl Timers {
         Some(lease)
     }
 
-    pub(super) fn keys_of(&self, id: LeaseId) -> Option<&BTreeSet<CanonicalKey>> {
+    pub(super) fn keys_of(&self, id: LeaseId) -> Option<&BTreeSet<CompactKey>> {
         self.attached.get(&id)
     }
 
     /// Removes the keys of a lease from the index, and returns them.
-    pub(super) fn detach_keys(&mut self, id: LeaseId) -> BTreeSet<CanonicalKey> {
+    pub(super) fn detach_keys(&mut self, id: LeaseId) -> BTreeSet<CompactKey> {
         self.attached.remove(&id).unwrap_or_default()
     }
 
-    pub(super) fn add_key(&mut self, canonical: &CanonicalKey, lifetime: Lifetime) {
+    pub(super) fn add_key(&mut self, canonical: &CompactKey, lifetime: Lifetime) {
         match lifetime {
             Lifetime::Permanent => {}
             Lifetime::Lease(id) => _ = self.attached.entry(id).or_default().insert(canonical.clone()),
@@ -96,7 +96,7 @@ impl Timers {
         }
     }
 
-    pub(super) fn remove_key(&mut self, canonical: &CanonicalKey, lifetime: Lifetime) {
+    pub(super) fn remove_key(&mut self, canonical: &CompactKey, lifetime: Lifetime) {
         match lifetime {
             Lifetime::Permanent => {}
             Lifetime::Lease(id) => {
@@ -133,12 +133,12 @@ impl Timers {
     }
 
     /// Returns the keys whose dates have passed.
-    pub(super) fn due_keys(&self, unix: Duration) -> impl Iterator<Item = &CanonicalKey> {
+    pub(super) fn due_keys(&self, unix: Duration) -> impl Iterator<Item = &CompactKey> {
         self.key_dates.iter().take_while(move |(date, _)| *date <= unix).map(|(_, canonical)| canonical)
     }
 
     /// Removes the key with the earliest date from the index and returns it, if that date has passed.
-    pub(super) fn pop_due_key(&mut self, unix: Duration) -> Option<CanonicalKey> {
+    pub(super) fn pop_due_key(&mut self, unix: Duration) -> Option<CompactKey> {
         if self.next_date()? > unix {
             return None;
         }
@@ -148,7 +148,7 @@ impl Timers {
 
 /// Returns the work of deleting a key, where a short key counts as 1. A long key counts more, because it is copied and
 /// hashed.
-pub(super) fn weight(canonical: &CanonicalKey) -> usize {
+pub(super) fn weight(canonical: &CompactKey) -> usize {
     canonical.len() / ITEM_WORK + 1
 }
 

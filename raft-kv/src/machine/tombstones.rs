@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::canonical_key::CanonicalKey;
+use super::compact_key::CompactKey;
 use super::count;
 use super::hash_sum::HashSum;
 use super::history::Change;
@@ -25,9 +25,9 @@ pub(super) struct Tombstones {
     start: u64,
     /// Invariant: every such deletion from this revision on has a tombstone, and no earlier one has.
     since: u64,
-    by_key: BTreeMap<CanonicalKey, Tombstone>,
+    by_key: BTreeMap<CompactKey, Tombstone>,
     /// The same keys, ordered by the revisions of their deletions.
-    by_age: BTreeSet<(u64, CanonicalKey)>,
+    by_age: BTreeSet<(u64, CompactKey)>,
     /// Invariant: the sum of the sizes of all tombstones.
     bytes: usize,
     /// Invariant: the sum of their hashes.
@@ -81,7 +81,7 @@ impl Tombstones {
     }
 
     /// Returns the tombstones from this key on, in the order of their keys.
-    pub(super) fn keys_from(&self, start: &[u8]) -> impl Iterator<Item = (&CanonicalKey, &Tombstone)> + use<'_> {
+    pub(super) fn keys_from(&self, start: &[u8]) -> impl Iterator<Item = (&CompactKey, &Tombstone)> + use<'_> {
         self.by_key.range::<[u8], _>((Bound::Included(start), Bound::Unbounded))
     }
 
@@ -104,7 +104,7 @@ impl Tombstones {
     }
 
     /// Adds or replaces the tombstone of a key, whatever the budget.
-    pub(super) fn insert(&mut self, canonical: CanonicalKey, tombstone: Tombstone) {
+    pub(super) fn insert(&mut self, canonical: CompactKey, tombstone: Tombstone) {
         if let Some(replaced) = self.by_key.insert(canonical.clone(), tombstone) {
             self.by_age.remove(&(replaced.deleted, canonical.clone()));
             self.subtract(&canonical, replaced);

@@ -14,7 +14,7 @@ use crate::command::KeyRange;
 /// Lets a role use a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
-    /// The range of keys, in their canonical bytes (`Literal::key`).
+    /// The keys.
     pub keys: KeyRange,
     /// The permitted use.
     pub access: Access,
@@ -97,7 +97,7 @@ impl<'a> Rights<'a> {
     /// Whether the user has this access to all keys of a range, whether they exist or not.
     pub(crate) fn cover_range(&self, keys: &'a KeyRange, access: Access) -> bool {
         // The end of a permission is exclusive. If the range goes on, that key is the first one that is not covered.
-        self.cover(&keys.start, |end| if keys.ends_after(end) { Some(end) } else { None }, access)
+        self.cover(keys.start.as_raw(), |end| if keys.ends_after(end) { Some(end) } else { None }, access)
     }
 
     /// Whether the user has this access to a set of keys, whose lowest one is `first`.
@@ -114,7 +114,7 @@ impl<'a> Rights<'a> {
             while let Some(key) = unchecked {
                 let Some(permission) = self.find(key, part) else { return false };
                 // A permission without an end covers all remaining keys.
-                unchecked = permission.keys.end.as_deref().and_then(&next);
+                unchecked = permission.keys.raw_end().and_then(&next);
             }
         }
         true
@@ -135,7 +135,7 @@ impl<'a> Rights<'a> {
         self.user.roles.iter().filter_map(|role| self.users.roles.get(role)).find_map(|granted| {
             // The permissions are sorted by their starts. Ranges may overlap, so any one that starts at or before the
             // key may contain it; the search begins with the nearest.
-            let begun_count = granted.partition_point(|permission| *permission.keys.start <= *key);
+            let begun_count = granted.partition_point(|permission| permission.keys.start.as_raw() <= key);
             let begun = granted.get(..begun_count)?;
             begun.iter().rfind(|permission| permission.access.includes(access) && permission.keys.ends_after(key))
         })

@@ -8,9 +8,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::mem::take;
 
-use bytes::Bytes;
-
-use crate::command::KeyRange;
+use crate::command::{CanonicalKey, KeyRange};
 
 /// A set of ids, each with a range.
 #[derive(Debug)]
@@ -27,7 +25,7 @@ struct Node<I> {
     /// The height of this subtree; 1 for a leaf.
     height: i16,
     /// The greatest end in this subtree. `None` if a range has no end.
-    end_max: Option<Bytes>,
+    end_max: Option<CanonicalKey>,
 }
 
 /// A set that is never empty. Most ranges have one id, which needs no allocation here.
@@ -45,14 +43,14 @@ impl<I: Copy + Ord> RangeIndex<I> {
     /// Appends the ids whose ranges contain the key.
     pub(super) fn find(&self, key: &[u8], found: &mut Vec<I>) {
         let Some(node) = &self.0 else { return };
-        let all_end_before_key = node.end_max.as_deref().is_some_and(|end| end <= key);
+        let all_end_before_key = node.end_max.as_ref().is_some_and(|end| end.as_raw() <= key);
         if all_end_before_key {
             return;
         }
 
         node.left.find(key, found);
         // If this range starts after the key, so do all ranges on its right.
-        if *node.keys.start <= *key {
+        if node.keys.start.as_raw() <= key {
             if node.keys.ends_after(key) {
                 found.push(node.ids.smallest);
                 found.extend(&node.ids.others);

@@ -65,7 +65,7 @@ impl EventSource for Since<'_> {
 }
 
 fn key(name: &str) -> Key {
-    Key { canonical: Bytes::copy_from_slice(name.as_bytes()), literal: None }
+    name.into()
 }
 
 fn put(name: &str) -> Operation {

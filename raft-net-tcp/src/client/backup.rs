@@ -2,7 +2,8 @@
 //!
 //! `raft-runtime` has the copy loop and the file format. It copies a snapshot and the entries after it from a
 //! [`BackupSource`], and this file implements that trait with the requests of a [`Client`]. Each attempt first chooses
-//! a server and the last entry to copy, and then reads everything from that server.
+//! a server and the last entry to copy, and then reads everything from that server. A request names the part that it
+//! wants, so the copy can continue on a new connection.
 
 use std::io::Write;
 use std::path::Path;
@@ -23,6 +24,10 @@ struct RemoteSource {
     client: Client,
     /// The server from which this attempt reads. It has no meaning until an attempt has begun.
     server: NodeId,
+    /// The bytes of the snapshot and the entries that this attempt has received.
+    copied_bytes: u64,
+    /// The error of an earlier attempt that has lost its connection.
+    cut: Option<ClientError>,
 }
 
 impl Client {
@@ -35,7 +40,7 @@ impl Client {
     /// Only the owner can read the file. It gets its name after it has been read back and verified. The cause of
     /// [`BackupError::Request`] is a [`ClientError`].
     pub async fn backup(&self, path: &Path) -> Result<BackupInfo, BackupError> {
-        RemoteSource { client: self.operator(), server: NodeId(0) }.save(path).await
+        RemoteSource::new(self).save(path).await
     }
 
     /// Like [`backup`](Self::backup), but writes to a stream, which may block. After any error but
@@ -45,7 +50,7 @@ impl Client {
     /// without [a fresh state](raft_core::StateMachine::backup), the limit is 16 election timeouts, after which the
     /// server compacts its log.
     pub async fn backup_to(&self, out: impl Write + Send + 'static) -> Result<BackupInfo, BackupError> {
-        RemoteSource { client: self.operator(), server: NodeId(0) }.write_to(out).await
+        RemoteSource::new(self).write_to(out).await
     }
 
     /// Returns the status of the server that has applied the most, and has not halted. Returns `None` if any server has
@@ -66,13 +71,35 @@ impl Client {
 }
 
 impl RemoteSource {
+    fn new(client: &Client) -> Self {
+        Self { client: client.operator(), server: NodeId(0), copied_bytes: 0, cut: None }
+    }
+
+    /// Requests a part of the backup. If the response is lost, asks once more on a new connection.
+    async fn fetch(&mut self, request: RequestBody<'_>) -> Result<ResponseBody, BackupError> {
+        let server = self.server;
+        let mut result = self.client.ask_server(server, request.clone()).await;
+        if matches!(result, Err(ClientError::Timeout { .. })) {
+            result = self.client.ask_server(server, request).await;
+        }
+        if result.as_ref().is_err_and(is_silence) {
+            let cut = self.cut.insert(ClientError::BackupCut { server, copied_bytes: self.copied_bytes });
+            result = Err(cut.clone());
+        }
+        result.map_err(failed)
+    }
+
+    fn count_copied(&mut self, bytes: usize) {
+        self.copied_bytes = self.copied_bytes.saturating_add(bytes as u64);
+    }
+
     /// Waits for a snapshot in progress, which would interrupt the copy. The wait ends at the client's deadline,
     /// because a server whose disk hangs may still give a backup.
-    async fn wait_for_snapshot(&mut self) -> Result<(), ClientError> {
+    async fn wait_for_snapshot(&mut self) -> Result<(), BackupError> {
         let start = Instant::now();
         loop {
             self.delay_compaction().await?;
-            let status = self.client.status(self.server).await?;
+            let status = self.client.status(self.server).await.map_err(failed)?;
             if status.snapshot_progress.is_none() || start.elapsed() >= self.client.options.deadline {
                 return Ok(());
             }
@@ -82,8 +109,8 @@ impl RemoteSource {
 
     /// Makes the server keep its snapshot and its log for a while. Each request for a chunk does that. One beyond the
     /// end of the snapshot transfers no data.
-    async fn delay_compaction(&mut self) -> Result<(), ClientError> {
-        self.client.ask_server(self.server, RequestBody::SnapshotChunk { offset: BEYOND_SNAPSHOT }).await.map(drop)
+    async fn delay_compaction(&mut self) -> Result<(), BackupError> {
+        self.fetch(RequestBody::SnapshotChunk { offset: BEYOND_SNAPSHOT }).await.map(drop)
     }
 }
 
@@ -95,15 +122,20 @@ impl BackupSource for RemoteSource {
     async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
         // The query is linearizable, so the server that answers it has applied all acknowledged writes. The answer
         // itself does not matter.
-        let ClientResponse { server, index, hash, .. } = self.client.query(&[]).await.map_err(failed)?;
+        let response = self.client.query(&[]).await;
+        // If the servers have stayed silent since a cut, the cut says more.
+        let ClientResponse { server, index, hash, .. } =
+            response.map_err(|error| failed(self.cut.take().filter(|_| is_silence(&error)).unwrap_or(error)))?;
         self.server = server;
-        self.wait_for_snapshot().await.map_err(failed)?;
+        self.copied_bytes = 0;
+        self.wait_for_snapshot().await?;
         Ok((index, hash))
     }
 
     async fn begin_without_leader(&mut self) -> Option<(LogIndex, Option<Digest>)> {
         let ServerStatus { id, last_applied, .. } = self.client.newest_without_leader().await?;
         self.server = id;
+        self.copied_bytes = 0;
 
         // The response has the hash of the entry before the requested one. If the request is denied, the copy reports
         // that.
@@ -112,27 +144,35 @@ impl BackupSource for RemoteSource {
     }
 
     async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {
-        let server = self.server;
-        match self.client.ask_server(server, RequestBody::SnapshotChunk { offset }).await.map_err(failed)? {
-            ResponseBody::SnapshotChunk(chunk) => Ok(chunk.map(|chunk| *chunk)),
-            _ => Err(BackupError::Unreadable { server }),
-        }
+        let ResponseBody::SnapshotChunk(chunk) = self.fetch(RequestBody::SnapshotChunk { offset }).await? else {
+            return Err(BackupError::Unreadable { server: self.server });
+        };
+        self.count_copied(chunk.as_ref().map_or(0, |chunk| chunk.data.len()));
+        Ok(chunk.map(|chunk| *chunk))
     }
 
     async fn entries(&mut self, first: LogIndex, last: LogIndex) -> Result<(Option<Digest>, Vec<Entry>), BackupError> {
-        self.delay_compaction().await.map_err(failed)?;
-        self.client.blocks(self.server, first, last).await.map_err(failed)
+        self.delay_compaction().await?;
+        match self.fetch(RequestBody::Blocks { first, last }).await? {
+            ResponseBody::Blocks(previous, entries) => {
+                self.count_copied(entries.iter().map(|entry| entry.payload.bytes().len()).sum());
+                Ok((previous, entries))
+            }
+            // The server has replaced the entries by a newer snapshot during the copy.
+            ResponseBody::Compacted(_) => Err(BackupError::Interrupted),
+            _ => Err(BackupError::Unreadable { server: self.server }),
+        }
     }
+}
+
+/// Whether a request has failed without a word from a server.
+const fn is_silence(error: &ClientError) -> bool {
+    matches!(error, ClientError::Timeout { .. } | ClientError::Unreachable { .. })
 }
 
 /// Converts the error of a request into that of a backup.
 fn failed(error: ClientError) -> BackupError {
-    match error {
-        // The server has replaced the entries by a newer snapshot during the copy.
-        ClientError::Compacted { .. } => BackupError::Interrupted,
-        ClientError::Unreadable { server } => BackupError::Unreadable { server },
-        error => BackupError::Request(error.into()),
-    }
+    BackupError::Request(error.into())
 }
 
 /// The time between two requests while a snapshot is in progress. It adds little to a backup.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use tokio::runtime::{self, Handle};
 use tokio::time::{Sleep, sleep};
 
 use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, too_large_response};
@@ -28,6 +29,10 @@ pub(super) struct CachedConnection {
     pub(super) last_response: Instant,
     /// Whether the requests that begin a connection are complete (`attempt.rs`).
     pub(super) is_set_up: bool,
+    /// The requests whose responses this client hasn't received, including those that it has given up.
+    unanswered: usize,
+    /// The runtime that drives the timer, and the socket unless that is shared.
+    pub(super) runtime: runtime::Id,
     pub(super) info: Arc<ConnectionInfo>,
 }
 
@@ -57,8 +62,15 @@ impl CachedConnection {
             timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))),
             last_response: Instant::now(),
             is_set_up: false,
+            unanswered: 0,
+            runtime: Handle::current().id(),
             info,
         }
+    }
+
+    /// Whether the server has nothing left to do for this client.
+    pub(super) const fn is_idle(&self) -> bool {
+        self.unanswered == 0
     }
 
     /// Returns whether the connection seems to be open. If a command were sent on a connection that the server has
@@ -98,13 +110,12 @@ impl CachedConnection {
             let last_progress = now.max(activity.last_sign);
             limit(last_progress, *deadline)
         };
+        self.unanswered = self.unanswered.saturating_add(1);
         let response = match &mut self.kind {
-            ConnectionKind::Exclusive(connection) => {
-                let Some(number) = connection.enqueue(body) else {
-                    return Some(too_large_response());
-                };
-                self.timer.wait_until(until, postponed, exchange(connection, number)).await?.ok()
-            }
+            ConnectionKind::Exclusive(connection) => match connection.enqueue(body) {
+                Some(number) => self.timer.wait_until(until, postponed, exchange(connection, number)).await?.ok(),
+                None => Some(too_large_response()),
+            },
             ConnectionKind::Shared(connection) => {
                 let response = self.timer.wait_until(until, postponed, connection.request(body)).await;
                 // The caller drops only its own handle, so the pool must decide whether the connection hangs.
@@ -116,6 +127,7 @@ impl CachedConnection {
         };
         if response.is_some() {
             self.last_response = Instant::now();
+            self.unanswered = self.unanswered.saturating_sub(1);
         }
         response
     }

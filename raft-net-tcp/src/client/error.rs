@@ -127,6 +127,18 @@ pub enum ClientError {
         /// The reason.
         what: String,
     },
+    /// The connection has ended or stalled during a backup, and a new one didn't help.
+    #[error(
+        "the connection to server {server} was cut after {:.1} MB of the backup: check that server and any proxy in \
+         between, and try again",
+        *.copied_bytes as f64 / 1e6
+    )]
+    BackupCut {
+        /// The server that gave the backup.
+        server: NodeId,
+        /// The bytes that had arrived.
+        copied_bytes: u64,
+    },
 }
 
 impl ClientError {
@@ -136,6 +148,7 @@ impl ClientError {
         use HandshakeRefusal::{ClosedGroup, NoTunnel, Repairing, TooManyConnections};
         match self {
             Self::Unreachable { .. } | Self::NoLeader | Self::Timeout { unknown: false } => true,
+            Self::BackupCut { .. } => true,
             Self::Rejected {
                 refusal: TooManyConnections | Repairing | NoTunnel { .. } | ClosedGroup { .. }, ..
             } => true,

@@ -50,6 +50,8 @@ pub(super) struct LeaderSearch {
     failed: BTreeSet<NodeId>,
     /// The servers that did not have the group at their last attempt.
     without_group: BTreeSet<NodeId>,
+    /// The servers without a leader that were asked for their status.
+    asked_for_members: BTreeSet<NodeId>,
     pub(super) connections: PendingConnections,
     /// The server of the attempt in progress, and the time at which that began.
     pub(super) running_attempt: Option<(NodeId, Instant)>,
@@ -212,14 +214,11 @@ impl Client {
         refusal: Refusal,
         search: &mut LeaderSearch,
     ) -> Result<(), ClientError> {
+        self.look_for_members(server, refusal, search).await;
         match refusal {
             // The server is not the leader, but may name it.
             Refusal::NotLeader { leader } | Refusal::ReadTimeout { leader } => {
                 search.connections.set_leader(leader);
-                if leader.is_some_and(|leader| !self.servers.contains_key(&leader)) {
-                    // The status contains the addresses of members that were added later.
-                    drop(self.status_before(server, search, search.deadline).await);
-                }
 
                 // The reason of a leader that rejects connections is more useful than "no leader".
                 let leader_rejects_us =
@@ -284,6 +283,24 @@ impl Client {
         Ok(())
     }
 
+    /// Asks `server` for its status if the leader may be a member that this client doesn't know. A removed server names
+    /// no leader, but has the members that have replaced it.
+    async fn look_for_members(&mut self, server: NodeId, refusal: Refusal, search: &mut LeaderSearch) {
+        let leader = match refusal {
+            Refusal::NotLeader { leader } | Refusal::ReadTimeout { leader } => leader,
+            Refusal::Unavailable(Readiness::NoMember) => None,
+            _ => return,
+        };
+        let is_due = match leader {
+            Some(leader) => !self.servers.contains_key(&leader),
+            // All clients wait during an election, so each asks only once.
+            None => search.asked_for_members.insert(server),
+        };
+        if is_due {
+            drop(self.status_before(server, search, search.deadline).await);
+        }
+    }
+
     /// Makes `leader` the target, if it is a known server and the search accepts the hint. Returns whether it did.
     fn follow_hint(&mut self, leader: NodeId, search: &mut LeaderSearch) -> bool {
         if !self.servers.contains_key(&leader) || !search.accepts_hint(leader) {
@@ -308,6 +325,7 @@ impl LeaderSearch {
             followed_hints: BTreeSet::new(),
             failed: BTreeSet::new(),
             without_group: BTreeSet::new(),
+            asked_for_members: BTreeSet::new(),
             connections: PendingConnections::default(),
             running_attempt: None,
             long_transfers: 0,

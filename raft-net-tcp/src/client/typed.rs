@@ -70,7 +70,8 @@ impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwne
 }
 
 impl<A> Clone for RaftClient<A> {
-    /// Returns a client with a session of its own, for concurrent requests.
+    /// Returns a client with a session of its own, for concurrent requests. One clone per request is cheap, as for a
+    /// [`Client`].
     fn clone(&self) -> Self {
         self.client.clone().into()
     }

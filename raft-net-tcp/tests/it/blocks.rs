@@ -15,11 +15,11 @@ async fn acknowledged_writes_survive_a_restart_of_all_servers() {
     assert!(put.hash.is_some());
 
     cluster.restart_all(|| {});
-    let got = client.get("k".into()).await.unwrap();
+    let got = client.get("k").await.unwrap();
     assert_eq!(got.value, Some(value("v")));
     assert!(got.index.0 > put.index.0 && got.hash.is_some());
-    assert_eq!(client.last_write("k".into()).await.unwrap().value, Some(put.index));
-    assert_eq!(client.last_write("none".into()).await.unwrap().value, None);
+    assert_eq!(client.last_write("k").await.unwrap().value, Some(put.index));
+    assert_eq!(client.last_write("none").await.unwrap().value, None);
     for id in cluster.ids() {
         let hash = cluster.with(id, move |server| server.digest(put.index)).await;
         assert_eq!(hash, put.hash, "the hash in the reply to the client");

@@ -333,7 +333,7 @@ pub(crate) fn identity(client: u64) -> Identity {
 }
 
 pub(crate) fn key(name: &str) -> Key {
-    Key { canonical: Bytes::copy_from_slice(name.as_bytes()), literal: None }
+    name.into()
 }
 
 pub(crate) fn value(text: &str) -> Value {

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use raft_kv::internals::{KvCommand, KvReply};
 use raft_kv::store::{KeyRange, Operation, OperationOutcome, RangeQuery};
 use raft_net_kv::KvError;
@@ -19,7 +18,7 @@ async fn a_cluster_elects_a_leader_and_serves_all_operations() {
     let put = client.put(key("k"), value("v")).await.unwrap();
     assert!(matches!(put.value, OperationOutcome::Applied { .. }));
     assert_eq!(put.server, cluster.leader().await);
-    let read = client.get(Bytes::from("k")).await.unwrap();
+    let read = client.get("k").await.unwrap();
     assert_eq!(read.value, Some(value("v")));
     assert!(read.index.0 >= put.index.0);
 
@@ -30,9 +29,9 @@ async fn a_cluster_elects_a_leader_and_serves_all_operations() {
     client.put(key("l"), value("1")).await.unwrap();
     let page = client.range(RangeQuery::new(KeyRange::ALL)).await.unwrap().value;
     let names: Vec<_> = page.records.iter().map(|pair| pair.key.canonical.clone()).collect();
-    assert_eq!((names, page.more), (vec![Bytes::from("k"), Bytes::from("l")], false));
+    assert_eq!((names, page.more), (vec!["k".into(), "l".into()], false));
     assert_eq!(client.delete(key("k")).await.unwrap().value, OperationOutcome::Deleted { existed: true });
-    assert_eq!(client.get(Bytes::from("k")).await.unwrap().value, None);
+    assert_eq!(client.get("k").await.unwrap().value, None);
 
     cluster.wait_until_equal().await;
     for (server, status) in client.cluster().statuses().await {
@@ -58,7 +57,7 @@ async fn an_isolated_leader_is_replaced_and_follows_after_its_links_are_restored
     let new = cluster.leader_among(&others).await;
     let put = client.put(key("k"), value("2")).await.unwrap();
     assert_eq!(put.server, new);
-    assert_eq!(client.get(Bytes::from("k")).await.unwrap().value, Some(value("2")));
+    assert_eq!(client.get("k").await.unwrap().value, Some(value("2")));
 
     for other in &others {
         cluster.restore(old, Link::Server(*other));
@@ -98,7 +97,7 @@ async fn c8_a_client_with_a_cut_link_to_the_leader_writes_until_its_tunnel_is_cu
     cluster.others(leader).into_iter().for_each(|other| cluster.cut(other, Link::Client(7001)));
     client.cluster().set_timeouts(Duration::from_millis(400), Duration::from_millis(100));
     client.put(key("k"), value("lost")).await.unwrap_err();
-    assert_eq!(cluster.client(7002).get(Bytes::from("k")).await.unwrap().value, Some(value("through a tunnel")));
+    assert_eq!(cluster.client(7002).get("k").await.unwrap().value, Some(value("through a tunnel")));
 }
 
 #[tokio::test]
@@ -109,16 +108,16 @@ async fn a_write_without_a_response_has_an_unknown_outcome() {
     client.put(key("k"), value("1")).await.unwrap();
     client.cluster().set_timeouts(Duration::from_millis(400), Duration::from_millis(100));
     let mut reader = cluster.client(7001);
-    reader.get(Bytes::from("k")).await.unwrap();
+    reader.get("k").await.unwrap();
     reader.cluster().set_timeouts(Duration::from_millis(400), Duration::from_millis(100));
     for id in cluster.ids() {
         cluster.cut(id, Link::Client(7001));
     }
     let lost = client.put(key("k"), value("2")).await.unwrap_err();
     assert_eq!(lost, KvError::Client(ClientError::Timeout { unknown: true }));
-    let unanswered = reader.get(Bytes::from("k")).await.unwrap_err();
+    let unanswered = reader.get("k").await.unwrap_err();
     assert_eq!(unanswered, KvError::Client(ClientError::Timeout { unknown: false }));
-    let other = cluster.client(7002).get(Bytes::from("k")).await.unwrap();
+    let other = cluster.client(7002).get("k").await.unwrap();
     assert_eq!(other.value, Some(value("1")), "the links of other clients work");
     for id in cluster.ids() {
         cluster.restore(id, Link::Client(7001));
@@ -248,5 +247,5 @@ async fn a_delay_applies_to_messages_between_servers_and_keeps_their_order() {
     for number in 2..10 {
         client.put(key("k"), value(&number.to_string())).await.unwrap();
     }
-    assert_eq!(client.get(Bytes::from("k")).await.unwrap().value, Some(value("9")));
+    assert_eq!(client.get("k").await.unwrap().value, Some(value("9")));
 }

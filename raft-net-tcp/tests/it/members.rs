@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_core::error::Refusal;
 use raft_core::replica::ClusterRequest;
-use raft_core::status::MemberRole;
+use raft_core::status::{MemberRole, Readiness};
 use raft_core::{LogIndex, NodeId};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::protocol::{CloseReason, RequestBody, ResponseBody};
@@ -250,6 +250,22 @@ async fn operator_with(responses: impl FnOnce(&ServerStatus) -> [ResponseBody; 2
         responses.next().unwrap()
     };
     Client::new([(1, FakeServer::spawn(1, 7001, respond).await)], within(PATIENCE)).operator()
+}
+
+#[tokio::test]
+async fn a_client_that_lists_only_a_removed_server_finds_the_members() {
+    let (cluster, leader) = Cluster::settled(1).await;
+    for refusal in [Refusal::NotLeader { leader: None }, Refusal::Unavailable(Readiness::NoMember)] {
+        let status = cluster.status(leader).await;
+        let respond = move |body: RequestBody<'_>| match body {
+            RequestBody::Status => ResponseBody::Status(status.clone().into()),
+            _ => ResponseBody::Refused(refusal),
+        };
+        let mut options = within(PATIENCE);
+        options.id = Some(7001);
+        let mut client = Client::new([(9, FakeServer::spawn(9, 7001, respond).await)], options);
+        assert_eq!(client.query(&[]).await.unwrap().server, leader);
+    }
 }
 
 #[tokio::test]

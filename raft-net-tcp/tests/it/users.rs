@@ -69,7 +69,7 @@ async fn no_request_of_an_unauthenticated_client_or_of_another_user_reads_or_cha
     let dir = TempDir::new().unwrap();
     let (cluster, mut root) = start(&dir).await;
     let token = cluster.client(2).log_in("ada", b"ada").await.unwrap();
-    let height = root.last_write("k".into()).await.unwrap().value.unwrap();
+    let height = root.last_write("k").await.unwrap().value.unwrap();
     cluster.wait_until_equal().await;
 
     let get = KvQuery::Get { key: "k".into() };
@@ -111,7 +111,7 @@ async fn no_request_of_an_unauthenticated_client_or_of_another_user_reads_or_cha
             }
         }
     }
-    assert_eq!(root.get("k".into()).await.unwrap().value, Some(value("secret")));
+    assert_eq!(root.get("k").await.unwrap().value, Some(value("secret")));
 }
 
 #[tokio::test]
@@ -138,7 +138,7 @@ async fn a_revocation_ends_a_watch_and_a_new_password_ends_a_login() {
     let dir = TempDir::new().unwrap();
     let (cluster, mut root) = start(&dir).await;
     let mut ada = cluster.client(2);
-    assert_eq!(ada.get("own".into()).await.err(), failure(UserError::NoUser));
+    assert_eq!(ada.get("own").await.err(), failure(UserError::NoUser));
     assert_eq!(ada.log_in("ada", b"root").await.err(), failure(UserError::WrongPassword));
     ada.log_in("ada", b"ada").await.unwrap();
     let mut all = ada.watch(KeyRange::ALL, Some(1), EventDetail::PreviousValues).await.unwrap();

@@ -50,12 +50,12 @@ pub(super) fn range_from(key: &Literal, arguments: &mut Arguments<'_>) -> Result
         return prefix_range(key).map(Some).ok_or_else(not_text);
     }
     let end = arguments.option("--end", Arguments::literal)?;
-    Ok(end.map(|end| KeyRange { start: key.key().into(), end: Some(end.key().into()) }))
+    Ok(end.map(|end| KeyRange { start: key.key(), end: Some(end.key()) }))
 }
 
 /// The keys that begin with `prefix`, if that is a string or bytes.
 pub(crate) fn prefix_range(prefix: &Literal) -> Option<KeyRange> {
-    matches!(prefix, Literal::Str(_) | Literal::Bytes(_)).then(|| KeyRange::prefix(&prefix.key()))
+    matches!(prefix, Literal::Str(_) | Literal::Bytes(_)).then(|| KeyRange::prefix(prefix.key()))
 }
 
 pub(super) fn scan(arguments: &mut Arguments<'_>) -> Parsed {
@@ -70,9 +70,9 @@ pub(super) fn scan(arguments: &mut Arguments<'_>) -> Parsed {
     }
     loop {
         if let Some(start) = arguments.option("--start", Arguments::literal)? {
-            query.keys.start = query.keys.start.clone().max(start.key().into());
+            query.keys.start = query.keys.start.clone().max(start.key());
         } else if let Some(end) = arguments.option("--end", Arguments::literal)? {
-            query.keys.end = query.keys.end.take().into_iter().chain([end.key().into()]).min();
+            query.keys.end = query.keys.end.take().into_iter().chain([end.key()]).min();
         } else if arguments.eat("--at") {
             query.revision = Some(arguments.positive()?);
         } else if arguments.eat("--sort") {
@@ -103,7 +103,7 @@ fn sort_by(word: &str) -> Option<SortBy> {
 
 pub(super) fn watch(arguments: &mut Arguments<'_>) -> Parsed {
     let key = arguments.has_argument().then(|| arguments.literal()).transpose()?;
-    let mut keys = key.as_ref().map_or(KeyRange::ALL, |key| KeyRange::key(&key.key()));
+    let mut keys = key.as_ref().map_or(KeyRange::ALL, |key| KeyRange::key(key.key()));
     let mut from = None;
     let mut limit = u64::MAX;
     loop {

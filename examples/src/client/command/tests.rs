@@ -21,7 +21,7 @@ fn literals_may_contain_spaces() {
 #[test]
 fn scan_takes_an_optional_prefix_and_an_optional_limit() {
     let scan = |prefix: Option<&str>, limit| {
-        let keys = prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(&literal(prefix).key()));
+        let keys = prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(literal(prefix)));
         let mut query = RangeQuery::new(keys);
         query.limit = limit;
         ClientCommand::Scan { prefix: prefix.map(literal), query: query.into(), details: false }

@@ -52,7 +52,7 @@ fn separated<T>(
 
 fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
     if arguments.eat("get") {
-        Ok(Operation::read(KvQuery::Get { key: arguments.literal()?.key().into() }))
+        Ok(Operation::read(KvQuery::Get { key: arguments.literal()?.key() }))
     } else if arguments.eat("put") {
         let key = (&arguments.literal()?).into();
         let value = new_value(arguments)?;

@@ -124,5 +124,5 @@ fn keys(arguments: &mut Arguments<'_>) -> Result<KeyRange, UsageError> {
         return Ok(KeyRange::ALL);
     }
     let key = arguments.literal()?;
-    Ok(range_from(&key, arguments)?.unwrap_or_else(|| KeyRange::key(&key.key())))
+    Ok(range_from(&key, arguments)?.unwrap_or_else(|| KeyRange::key(key.key())))
 }

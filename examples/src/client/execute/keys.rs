@@ -22,10 +22,10 @@ pub(super) async fn get(
     format: ClientOutputFormat,
 ) -> CommandResult {
     let output = if at.is_none() && !details {
-        let answer = client.get(key.key().into()).await?;
+        let answer = client.get(key.key()).await?;
         value_output(answer.value.as_ref(), format).answered_by(&answer)
     } else {
-        let mut query = RangeQuery::new(KeyRange::key(&key.key()));
+        let mut query = RangeQuery::new(KeyRange::key(key.key()));
         query.revision = at;
         let answer = client.range(query).await?;
         let record = answer.value.records.first();
@@ -53,7 +53,7 @@ fn value_output(value: Option<&Value>, format: ClientOutputFormat) -> CommandOut
 }
 
 pub(super) async fn put(client: &mut KvClient, key: &Literal, value: &Literal, expiry: Expiry) -> CommandResult {
-    let answer = client.put_with(key.into(), value.into(), expiry).await?;
+    let answer = client.put_with(key, value, expiry).await?;
     let fields = if expiry == Expiry::Never { json!({}) } else { json!({"revision": answer.value}) };
     Ok(acknowledged("put", "success", &answer, fields).with_raw(NO_OUTPUT))
 }
@@ -130,7 +130,7 @@ pub(super) async fn with_hint(client: &mut KvClient, key: &Literal, output: Comm
 
 pub(super) async fn hint(client: &mut KvClient, key: &Literal) -> Option<String> {
     let twin = twin(key)?;
-    client.last_write(twin.key().into()).await.ok()?.value.map(|_| format!("the key {twin} exists: {TWINS}"))
+    client.last_write(twin.key()).await.ok()?.value.map(|_| format!("the key {twin} exists: {TWINS}"))
 }
 
 /// The bytes with the text of a string, and the reverse.

@@ -23,7 +23,7 @@ pub(super) async fn lease(client: &mut KvClient, command: LeaseCommand) -> Comma
         LeaseCommand::Show(id) => {
             let (lease, keys) = client.lease(id).await?;
             let (mut text, fields) = describe(lease, &client.store_status().await?.value);
-            let keys: Vec<String> = keys.iter().map(|canonical| canonical_text(canonical)).collect();
+            let keys: Vec<String> = keys.iter().map(canonical_text).collect();
             text.extend(keys.iter().map(|key| format!("\n  {key}")));
             CommandOutput::ok("lease", text, merged(fields, json!({"keys": keys})))
         }

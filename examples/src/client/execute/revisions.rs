@@ -81,7 +81,7 @@ async fn print_events(watch: &mut KeyWatch, mut limit: u64, console: Console) ->
 
 pub(super) async fn key_history(client: &mut KvClient, key: &Literal, format: ClientOutputFormat) -> CommandResult {
     let page = |events: Vec<KeyEvent>| Listing::page(events.iter().map(|event| event_item(event, format)));
-    let (pages, complete_since) = client.history_pages(&key.key(), page).await?;
+    let (pages, complete_since) = client.history_pages(key.key(), page).await?;
     let listing = Listing { pages };
     let is_empty = listing.is_empty();
     let note = match (complete_since, is_empty) {

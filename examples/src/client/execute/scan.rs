@@ -37,7 +37,7 @@ pub(super) async fn run(
         found => found?,
     };
 
-    let mut plain = RangeQuery::new(prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(&prefix.key())));
+    let mut plain = RangeQuery::new(prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(prefix.key())));
     plain.limit = query.limit;
     let has_options = details || *query != plain;
     if has_options {
@@ -45,7 +45,7 @@ pub(super) async fn run(
     }
 
     let Some(twin) = prefix.filter(|_| is_empty).and_then(twin) else { return Ok(output) };
-    let mut twins = RangeQuery::new(KeyRange::prefix(&twin.key()));
+    let mut twins = RangeQuery::new(KeyRange::prefix(twin.key()));
     twins.limit = 0;
     let has_twins = client.range(twins).await.is_ok_and(|page| page.value.more);
     Ok(if has_twins { output.with_hint(&format!("there are keys that begin with {twin}: {TWINS}")) } else { output })

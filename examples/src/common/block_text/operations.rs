@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_duration;
 use raft_kv::literal::Literal;
-use raft_kv::store::{Comparison, Condition, Edit, Expiry, Field, Key, KvQuery, Operation};
+use raft_kv::store::{CanonicalKey, Comparison, Condition, Edit, Expiry, Field, Key, KvQuery, Operation};
 
 use super::literal;
 
@@ -130,8 +130,8 @@ pub(crate) fn date_text(since_1970: Duration) -> String {
 }
 
 /// Only strings and bytes can be read from their canonical form.
-pub(crate) fn canonical_text(canonical: &[u8]) -> String {
-    Key { canonical: canonical.to_vec().into(), literal: None }.to_string()
+pub(crate) fn canonical_text(canonical: &CanonicalKey) -> String {
+    Key { canonical: canonical.clone(), literal: None }.to_string()
 }
 
 fn bytes_text(bytes: &[u8]) -> String {

@@ -60,7 +60,7 @@ pub(super) fn literal(field: &str, text: &str) -> Result<Literal, String> {
 }
 
 pub(super) async fn get(client: &mut KvClient, key: &Literal) -> Result<Value, ActionError> {
-    let value = client.get(key.key().into()).await?.value;
+    let value = client.get(key.key()).await?.value;
     Ok(json!({ "value": value.map(|value| excerpt(&block_text::literal(&value.0))) }))
 }
 
@@ -76,5 +76,5 @@ pub(super) async fn write(
     key: &Literal,
     value: &Literal,
 ) -> Result<ClientResponse<u64>, KvError> {
-    client.put_with(key.into(), value.into(), Expiry::Never).await
+    client.put_with(key, value, Expiry::Never).await
 }

@@ -9,8 +9,8 @@ use raft_core_sim::internals::{between, chance, exponential};
 use raft_core_sim::workload::{Call, ClientContext};
 use raft_kv::internals::KvCommand;
 use raft_kv::store::{
-    Comparison, Condition, Expiry, Field, InlineList, Key, KeyRange, KvQuery, LeaseId, Operation, Operations,
-    QUERIES_MAX, RangePage, RangeQuery, Value,
+    CanonicalKey, Comparison, Condition, Expiry, Field, InlineList, Key, KeyRange, KvQuery, LeaseId, Operation,
+    Operations, QUERIES_MAX, RangePage, RangeQuery, Value,
 };
 use raft_typed::codec;
 
@@ -283,7 +283,7 @@ fn write(key: Key, number: u64, expiry: Expiry) -> Operation {
 }
 
 const fn named(name: &'static str) -> Key {
-    Key { canonical: Bytes::from_static(name.as_bytes()), literal: None }
+    Key { canonical: CanonicalKey::from_raw(Bytes::from_static(name.as_bytes())), literal: None }
 }
 
 fn command(operations: impl Into<Operations>) -> Call {

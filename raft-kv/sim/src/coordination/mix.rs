@@ -7,8 +7,8 @@ use raft_core_sim::Rng;
 use raft_core_sim::internals::chance;
 use raft_kv::internals::HistoryLimits;
 use raft_kv::store::{
-    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Operation, RangeQuery, SortBy,
-    Value,
+    CanonicalKey, Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Operation,
+    RangeQuery, SortBy, Value,
 };
 use rand::RngExt;
 
@@ -170,14 +170,17 @@ impl Draw<'_> {
 
     fn keys(&mut self) -> KeyRange {
         match self.rng.random_range(0..5) {
-            0 => KeyRange::prefix(PREFIX.as_bytes()),
+            0 => KeyRange::prefix(CanonicalKey::copy_from_raw(PREFIX.as_bytes())),
             1 | 2 => KeyRange { start: self.key().canonical, end: Some(self.key().canonical) },
             _ => KeyRange::key(&self.key().canonical),
         }
     }
 
     fn key(&mut self) -> Key {
-        Key { canonical: format!("{PREFIX}{}", self.rng.random_range(0..self.keys)).into(), literal: None }
+        Key {
+            canonical: CanonicalKey::from_raw(format!("{PREFIX}{}", self.rng.random_range(0..self.keys)).into()),
+            literal: None,
+        }
     }
 
     /// There are few values, so that a compare-and-swap often succeeds.

@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use raft_kv::store::{
-    EventDetail, EventPage, KeyEvent, KeyRange, KeyRecord, RangePage, RangeQuery, SortBy, StoreError, Value,
+    CanonicalKey, EventDetail, EventPage, KeyEvent, KeyRange, KeyRecord, RangePage, RangeQuery, SortBy, StoreError,
+    Value,
 };
 
 use super::reference::{Records, ReferenceStore, in_range};
@@ -100,7 +101,7 @@ pub(super) fn select(query: &RangeQuery, records: &Records, revision: u64) -> Ra
     RangePage { records, count, more, revision, next_slice: None }
 }
 
-pub(super) fn contains(keys: &KeyRange, key: &Bytes) -> bool {
+pub(super) fn contains(keys: &KeyRange, key: &CanonicalKey) -> bool {
     keys.start <= *key && keys.end.as_ref().is_none_or(|end| key < end)
 }
 

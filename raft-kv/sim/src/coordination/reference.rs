@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_core::LogIndex;
 use raft_core::machine::{LogTime, TimeGap};
 use raft_kv::internals::KvCommand;
 use raft_kv::store::{
-    Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvQuery, Lease, LeaseId, Lifetime,
-    Operation, OperationOutcome, Outcomes, QueryReply, RecordMeta, StoreError, Value,
+    CanonicalKey, Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvQuery, Lease, LeaseId,
+    Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, RecordMeta, StoreError, Value,
 };
 use raft_typed::codec;
 
@@ -17,7 +16,7 @@ use super::promises::Timer;
 use super::reads::{contains, select};
 use crate::simulation::HISTORY_BYTES;
 
-pub(super) type Records = BTreeMap<Bytes, KeyRecord>;
+pub(super) type Records = BTreeMap<CanonicalKey, KeyRecord>;
 
 #[derive(Debug)]
 pub(super) struct ReferenceStore {

@@ -5,7 +5,7 @@ use raft_core::NodeId;
 use raft_core::error::Refusal;
 use raft_core::machine::Position;
 use raft_kv::internals::{KvCommand, KvReply};
-use raft_kv::store::{Key, KvQuery, Operation, Operations, QueryReply};
+use raft_kv::store::{CanonicalKey, Key, KvQuery, Operation, Operations, QueryReply};
 use raft_typed::internals::OperationId;
 use rand::RngExt;
 
@@ -114,8 +114,8 @@ impl SimulatedClient {
         Invocation { client: self.number, at: open.begun }
     }
 
-    fn own_key(&self) -> Bytes {
-        format!("last of client {}", self.number).into()
+    fn own_key(&self) -> CanonicalKey {
+        CanonicalKey::from_raw(format!("last of client {}", self.number).into())
     }
 }
 

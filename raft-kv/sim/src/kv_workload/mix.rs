@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use raft_core_sim::internals::{between, chance};
 use raft_core_sim::{Rng, Time};
-use raft_kv::store::{Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, RangeQuery, Value};
+use raft_kv::store::{
+    CanonicalKey, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, RangeQuery, Value,
+};
 use rand::RngExt;
 
 #[derive(Debug)]
 pub(super) struct OperationMix {
-    keys: Vec<Bytes>,
+    keys: Vec<CanonicalKey>,
     known: Vec<Option<Value>>,
     open: Vec<u32>,
     weights: [u32; KINDS.len()],
@@ -64,7 +66,8 @@ const GIVE_UPS_MAX: u32 = 8;
 
 impl OperationMix {
     pub(super) fn draw(rng: &mut Rng) -> Self {
-        let keys: Vec<Bytes> = (0..rng.random_range(1..=8_u32)).map(|key| Bytes::from(format!("k{key}"))).collect();
+        let keys: Vec<CanonicalKey> =
+            (0..rng.random_range(1..=8_u32)).map(|key| CanonicalKey::from_raw(format!("k{key}").into())).collect();
         Self {
             known: vec![None; keys.len()],
             open: vec![0; keys.len()],
@@ -77,7 +80,7 @@ impl OperationMix {
         }
     }
 
-    pub(super) fn keys(&self) -> &[Bytes] {
+    pub(super) fn keys(&self) -> &[CanonicalKey] {
         &self.keys
     }
 
@@ -118,7 +121,7 @@ impl OperationMix {
         self.count_open(operations, -1);
     }
 
-    pub(super) fn saw(&mut self, canonical: &Bytes, value: Option<&Value>) {
+    pub(super) fn saw(&mut self, canonical: &CanonicalKey, value: Option<&Value>) {
         if let Some(known) = self.keys.binary_search(canonical).ok().and_then(|key| self.known.get_mut(key)) {
             *known = value.cloned();
         }
@@ -199,7 +202,7 @@ impl OperationMix {
 
     fn scan(&self, rng: &mut Rng) -> KvQuery {
         let after = if chance(rng, 300) { self.keys.get(rng.random_range(0..self.keys.len())) } else { None };
-        let keys = KeyRange::prefix(b"k").after(after.map_or(&[], |key| key));
+        let keys = after.into_iter().fold(KeyRange::prefix(CanonicalKey::copy_from_raw(b"k")), KeyRange::after);
         let mut query = RangeQuery::new(keys);
         query.limit = rng.random_range(1..=10_u32).into();
         KvQuery::Range(query.into())

@@ -22,6 +22,7 @@ use raft_core_sim::workload::{Call, CallOutcome};
 use super::history::Invocation;
 use super::*;
 use crate::model::{KvInput, KvOutput};
+use bytes::Bytes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServerBug {
@@ -334,7 +335,7 @@ fn the_name_of_a_value_excludes_a_correct_padding_only() {
 
 #[test]
 fn a_page_is_a_read_of_every_key_in_its_range() {
-    let keys: Vec<Bytes> = ["k0", "k1", "k2", "k3"].map(Bytes::from).to_vec();
+    let keys = ["k0", "k1", "k2", "k3"].map(CanonicalKey::from).to_vec();
     let meta = RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: Lifetime::Permanent };
     let pair = |key: &'static str| KeyRecord {
         meta,
@@ -362,7 +363,7 @@ fn a_page_is_a_read_of_every_key_in_its_range() {
                 history.into_keys().iter().map(|(key, operations)| (key.clone(), value(operations))).collect::<Vec<_>>()
             })
     };
-    let is = |found: [(&'static str, bool); 3]| found.map(|(key, there)| (Bytes::from(key), there)).to_vec();
+    let is = |found: [(&'static str, bool); 3]| found.map(|(key, there)| (CanonicalKey::from(key), there)).to_vec();
     assert_eq!(read(vec![pair("k2")], false), Ok(is([("k1", false), ("k2", true), ("k3", false)])));
     // If there are more pairs, the page says nothing about keys after its last one.
     assert_eq!(read(vec![pair("k2")], true), Ok(is([("k1", false), ("k2", true), ("", false)])[..2].to_vec()));

@@ -11,10 +11,12 @@ pub(super) fn command(operations: &[Operation]) -> String {
 
 fn operation(operation: &Operation) -> String {
     match operation {
-        Operation::Write { key, value: Some(new), .. } => format!("put {} = {}", text(&key.canonical), value(new)),
-        Operation::Delete { key } => format!("del {}", text(&key.canonical)),
+        Operation::Write { key, value: Some(new), .. } => {
+            format!("put {} = {}", text(key.canonical.as_raw()), value(new))
+        }
+        Operation::Delete { key } => format!("del {}", text(key.canonical.as_raw())),
         Operation::CompareAndSwap { key, expected, new } => {
-            format!("cas {} {} -> {}", text(&key.canonical), value(expected), value(new))
+            format!("cas {} {} -> {}", text(key.canonical.as_raw()), value(expected), value(new))
         }
         // The simulated clients do not use the others.
         other => format!("{other:?}"),
@@ -23,8 +25,10 @@ fn operation(operation: &Operation) -> String {
 
 pub(super) fn query(query: &KvQuery) -> String {
     match query {
-        KvQuery::Get { key } => format!("get {}", text(key)),
-        KvQuery::Range(range) => format!("scan from {}, {} at most", range.keys.start.escape_ascii(), range.limit),
+        KvQuery::Get { key } => format!("get {}", text(key.as_raw())),
+        KvQuery::Range(range) => {
+            format!("scan from {}, {} at most", range.keys.start.as_raw().escape_ascii(), range.limit)
+        }
         other => format!("{other:?}"),
     }
 }
@@ -34,8 +38,10 @@ pub(super) fn found(reply: &QueryReply) -> String {
         QueryReply::Value { value: Some(found) } => value(found),
         QueryReply::Value { value: None } => "not found".into(),
         QueryReply::Range(page) => {
-            let pairs =
-                page.records.iter().map(|pair| format!("{} = {}", text(&pair.key.canonical), value(&pair.value)));
+            let pairs = page
+                .records
+                .iter()
+                .map(|pair| format!("{} = {}", text(pair.key.canonical.as_raw()), value(&pair.value)));
             format!("[{}]{}", pairs.collect::<Vec<_>>().join(", "), if page.more { " and more" } else { "" })
         }
         QueryReply::Malformed { what } => format!("malformed: {what}"),

@@ -61,7 +61,7 @@ impl Fixture {
 }
 
 fn key(name: &'static str) -> Key {
-    Key { canonical: name.into(), literal: None }
+    name.into()
 }
 
 fn range(start: &'static str, end: &'static str) -> KeyRange {
@@ -81,7 +81,7 @@ fn commands() -> Vec<(Vec<Operation>, &'static [Access])> {
         Operation::read(KvQuery::Written { key: "k".into() }),
         Operation::read(KvQuery::Range(RangeQuery::new(keys()).into())),
         Operation::read(KvQuery::Events { keys: keys(), from: 1, skip: 0, detail: EventDetail::PreviousValues }),
-        Operation::read(KvQuery::Lease { id: LEASE, keys_from: Some(Bytes::new()) }),
+        Operation::read(KvQuery::Lease { id: LEASE, keys_from: Some(KeyRange::ALL.start) }),
         Operation::If { conditions: vec![Condition::exists(b"k", true)], then: 0, otherwise: 0 },
     ];
     let writes = vec![
@@ -231,7 +231,7 @@ fn root_cannot_be_removed_while_users_are_on() {
 fn users_count_for_the_quota_and_the_digest_and_have_a_limit() {
     let mut fixture = Fixture::new();
     let before = fixture.0.clone();
-    let large = |byte| KeyRange::key(&vec![byte; 600_000]);
+    let large = |byte| KeyRange::key(vec![byte; 600_000]);
     fixture.grant(large(1), Read);
     assert!(fixture.0.usage().size > Some(1_200_000) && fixture.0.digest() != before.digest());
     let permission = Permission { keys: large(2), access: Read };

@@ -55,7 +55,7 @@ fn the_newest_pairs_keep_their_revisions_versions_and_leases() {
     ];
     assert_eq!((machine.len(), machine.status().revision), (expected.len(), 15));
     for (key, value, numbers, lease) in expected {
-        let stored = machine.store.get(&Literal::key_of_bytes(key.as_bytes())).unwrap();
+        let stored = machine.store.get(Literal::key_of_bytes(key.as_bytes()).as_raw()).unwrap();
         let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta();
         assert_eq!(stored.owned_value(), Value::of_bytes(value.as_bytes()), "{key}");
         assert_eq!([create_revision, mod_revision, version], numbers, "{key}");

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn key(number: u32) -> Bytes {
+fn key(number: u32) -> CanonicalKey {
     Key::of_bytes(&number.to_be_bytes()).canonical
 }
 

@@ -157,7 +157,7 @@ proptest! {
             follow(step, &mut run, &mut model);
             let from = model.revision().saturating_sub(age);
             // Proofs have several slices only for ranges.
-            for keys in [KeyRange { end: None, ..keys.clone() }, KeyRange { start: Bytes::new(), ..keys }] {
+            for keys in [KeyRange { end: None, ..keys.clone() }, KeyRange { start: KeyRange::ALL.start, ..keys }] {
                 running.push((dispatcher.add(unread(&keys, from), filter), keys, from, filter, Vec::new()));
             }
 
@@ -188,7 +188,7 @@ fn p6_the_proof_for_a_large_range_has_slices_and_ends_although_the_history_moves
     (0..20).for_each(|_| write_other_key(&mut run));
 
     let mut dispatcher = Dispatcher::default();
-    let keys = KeyRange { start: Bytes::new(), end: Some(Key::of_bytes(b"other").canonical) };
+    let keys = KeyRange { start: KeyRange::ALL.start, end: Some(Key::of_bytes(b"other").canonical) };
     let id = dispatcher.add(unread(&keys, from), EventFilter::default());
     let mut is_proving = Vec::new();
     for _ in 0..4 {
@@ -206,7 +206,7 @@ fn a_deletion_that_leaves_the_history_between_two_slices_fails_the_proof() {
     run.apply(write(b"other", b"", Expiry::Never));
     run.wait(1);
     let mut dispatcher = Dispatcher::default();
-    let keys = KeyRange { start: Bytes::new(), end: Some(Key::of_bytes(b"other").canonical) };
+    let keys = KeyRange { start: KeyRange::ALL.start, end: Some(Key::of_bytes(b"other").canonical) };
     let id = dispatcher.add(unread(&keys, 3), EventFilter::default());
     assert_eq!(dispatcher.read(id, &ShortSlices(&run.machine), u64::MAX).unwrap().unwrap().next, 3);
 

@@ -187,7 +187,7 @@ proptest! {
             prop_assert!(alike(&reply, &expected), "{} instead of {}", reply, expected);
         }
         prop_assert_eq!(machine.machine().pairs().collect::<Vec<_>>(), model.pairs());
-        let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(Bytes::from);
+        let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(Bytes::from).map(CanonicalKey::from_raw);
         for key in keys.iter().chain(model.store.current.keys()) {
             let query = KvQuery::Written { key: key.clone() };
             prop_assert_eq!(QueryReply::decode(&machine.query(&query.encode())), Ok(model.store.written(key)));

@@ -11,13 +11,13 @@
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use prost::Message;
 use raft_core::error::Refusal;
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Expiry, Key, KeyRange, KeyRecord, KvQuery, LeaseId, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
-    RangePage, RangeQuery, SortBy, TEXT_BYTES_MAX, Value,
+    CanonicalKey, Expiry, Key, KeyRange, KeyRecord, KvQuery, LeaseId, Operation, OperationOutcome, Operations,
+    Outcomes, QueryReply, RangePage, RangeQuery, SortBy, TEXT_BYTES_MAX, Value,
 };
 use raft_net_tcp::Error;
 use tokio::task::yield_now;
@@ -46,7 +46,7 @@ impl Handler {
         let page_start = if request.limit > 0 { Some(query.keys.start.clone()) } else { None };
         let page = self.read_range(query, consistency).await?;
         if let Some(key) = &page_start {
-            let part = Request { key, bytes: self.facts.read_bytes.get(), ..Request::default() };
+            let part = Request { key: key.as_raw(), bytes: self.facts.read_bytes.get(), ..Request::default() };
             self.memory.connection.downloads.add_page(&self.store, part);
         }
         self.convert_range(&request, page).await
@@ -94,7 +94,9 @@ impl Handler {
 
         // The bounds of the range may be large. They count twice: for the query, and for its copy in `read_slice`.
         let bounds = self.memory.connection.reservation();
-        bounds.grow(2 * (query.keys.start.len() + query.keys.end.as_ref().map_or(0, Bytes::len)))?;
+        bounds.grow(
+            2 * (query.keys.start.as_raw().len() + query.keys.end.as_ref().map_or(0, |end| end.as_raw().len())),
+        )?;
 
         loop {
             let slice = self.read_slice(&query, consistency).await?;
@@ -134,7 +136,7 @@ impl Handler {
 
     /// Reads the first slice of a query.
     pub(super) async fn read_slice(&self, query: &RangeQuery, consistency: Consistency) -> Result<RangePage, Status> {
-        self.facts.add_key(&query.keys.start);
+        self.facts.add_key(query.keys.start.as_raw());
         let QueryReply::Range(slice) = self.store.query(&KvQuery::Range(query.clone().into()), consistency).await?
         else {
             return Err(unexpected_reply().into());
@@ -279,13 +281,15 @@ pub(super) fn key_value(KeyRecord { key, value: Value(value), meta }: KeyRecord)
 
 /// Estimates the memory of a record.
 pub(super) fn record_bytes(record: &KeyRecord) -> usize {
-    record.key.canonical.len() + record.value.0.len() + RECORD_BYTES
+    record.key.canonical.as_raw().len() + record.value.0.len() + RECORD_BYTES
 }
 
 /// Returns a key as etcd's clients see it. This reverses [`Literal::key_of_bytes`], which puts one byte for the type in
 /// front.
-pub(super) fn key_bytes(canonical: &Bytes) -> Bytes {
-    canonical.slice(canonical.len().min(1)..)
+pub(super) fn key_bytes(canonical: &CanonicalKey) -> Bytes {
+    let mut bytes = canonical.clone().into_raw();
+    bytes.advance(bytes.len().min(1));
+    bytes
 }
 
 /// Translates a range of etcd to one of the store, which contains only keys of type bytes. An empty `range_end` means
@@ -296,7 +300,7 @@ pub(super) fn key_range(key: &[u8], range_end: &[u8]) -> KeyRange {
 
 /// Returns the range of the keys of type bytes that begin with `prefix`.
 pub(super) fn key_prefix(prefix: &[u8]) -> KeyRange {
-    KeyRange::prefix(&Literal::key_of_bytes(prefix))
+    KeyRange::prefix(Literal::key_of_bytes(prefix))
 }
 
 /// Like `key_range`, but refuses an empty key, as etcd does.

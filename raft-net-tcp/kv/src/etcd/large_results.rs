@@ -13,11 +13,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use raft_core::machine::CommandNeeds;
 use raft_kv::store::{
-    EventDetail, EventPage, Expiry, KeyEvent, KeyRecord, KvQuery, Lifetime, Operation, OperationOutcome, QueryReply,
-    RangePage, RangeQuery, RecordMeta, StoreError,
+    CanonicalKey, EventDetail, EventPage, Expiry, KeyEvent, KeyRecord, KvQuery, Lifetime, Operation, OperationOutcome,
+    QueryReply, RangePage, RangeQuery, RecordMeta, StoreError,
 };
 use tokio::task::yield_now;
 use tonic::Status;
@@ -34,7 +33,7 @@ struct ExtractedRead {
     query: RangeQuery,
     /// A copy of all records in the range, by their canonical keys. It ignores the filters and the limit of the query,
     /// because a change can move any record into the result.
-    records: BTreeMap<Bytes, KeyRecord>,
+    records: BTreeMap<CanonicalKey, KeyRecord>,
     /// The first revision whose changes the copy lacks.
     next: u64,
 }
@@ -180,7 +179,7 @@ impl ExtractedRead {
         match (operation, outcome) {
             (Operation::DeleteRange { keys }, OperationOutcome::DeletedRange { .. }) => {
                 let later = self.records.range(keys.start.clone()..).map(|(key, _)| key);
-                let deleted: Vec<Bytes> = later.take_while(|key| keys.contains(key)).cloned().collect();
+                let deleted: Vec<CanonicalKey> = later.take_while(|key| keys.contains(*key)).cloned().collect();
                 for key in deleted {
                     self.records.remove(&key);
                 }

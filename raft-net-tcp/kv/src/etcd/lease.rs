@@ -39,7 +39,7 @@ impl Handler {
         if let Ok(Some((_, keys))) = lease
             && let Some(first) = keys.first()
         {
-            self.store.log_delete("lease of", &key_prefix(first).start, keys.len() as u64);
+            self.store.log_delete("lease of", key_prefix(first).start.as_raw(), keys.len() as u64);
         }
         Ok(HeaderResponse { header: self.header(revision) })
     }
@@ -94,7 +94,7 @@ impl Handler {
             let mut query = query.clone();
             loop {
                 let QueryReply::Lease(page) = store.read(&[query]).pop()? else { return None };
-                keys.extend(page.keys.iter().filter(|key| visible.contains(key)).map(key_bytes));
+                keys.extend(page.keys.iter().filter(|key| visible.contains(*key)).map(key_bytes));
                 match page.keys.last() {
                     Some(last) if page.more => {
                         query = KvQuery::Lease { id, keys_from: Some(KeyRange::ALL.after(last).start) };

@@ -57,7 +57,7 @@ impl Handler {
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, mut lease, value } = request;
         let queue = candidates(&name);
-        self.facts.add_key(&queue.start);
+        self.facts.add_key(queue.start.as_raw());
         // The permission is checked first. Otherwise a candidate could enter a queue that it may not read, or get a
         // lease that it cannot use.
         self.store.authorize(Right::Keys(&queue, Access::ReadWrite), Consistency::Local).await?;

@@ -450,7 +450,7 @@ fn count_fitting(events: &[Event], bytes_max: usize) -> usize {
 
 /// Estimates the memory of an event.
 fn event_bytes(KeyEvent { key, new, previous, .. }: &KeyEvent) -> usize {
-    size_of::<KeyEvent>() + key.canonical.len() + new.iter().chain(previous).map(record_bytes).sum::<usize>()
+    size_of::<KeyEvent>() + key.canonical.as_raw().len() + new.iter().chain(previous).map(record_bytes).sum::<usize>()
 }
 
 /// Translates an event of the store to one of etcd. A deletion has only the key, and the revision that deleted it.

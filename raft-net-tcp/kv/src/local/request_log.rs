@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_kv::internals::LogLimit;
-use raft_kv::store::{Key, KvQuery, Operation, OperationOutcome, Outcomes, StoreError};
+use raft_kv::store::{CanonicalKey, Key, KvQuery, Operation, OperationOutcome, Outcomes, StoreError};
 use raft_kv::users::UserError;
 use raft_net_tcp::Error;
 
@@ -126,7 +126,7 @@ impl PendingDeletes {
                 _ => return None,
             };
             // One byte more than a line shows reveals that it is shortened.
-            Some((position, key.get(..=SHOWN_KEY_BYTES).unwrap_or(key).to_vec()))
+            Some((position, key.as_raw().get(..=SHOWN_KEY_BYTES).unwrap_or(key.as_raw()).to_vec()))
         });
         Some(Box::new(Self { store: store.clone(), keys: keys.collect() }))
     }
@@ -203,9 +203,9 @@ impl<'a> Request<'a> {
     /// Sets the name and the key to those of a query.
     pub(crate) fn with_query(self, query: &'a KvQuery) -> Self {
         let (name, key): (_, &[u8]) = match query {
-            KvQuery::Get { key } | KvQuery::Written { key } => ("read", key),
-            KvQuery::Range(range) => ("range", &range.keys.start),
-            KvQuery::Events { keys, .. } => ("history", &keys.start),
+            KvQuery::Get { key } | KvQuery::Written { key } => ("read", key.as_raw()),
+            KvQuery::Range(range) => ("range", range.keys.start.as_raw()),
+            KvQuery::Events { keys, .. } => ("history", keys.start.as_raw()),
             KvQuery::Lease { .. } | KvQuery::Leases { .. } => ("lease", &[]),
             KvQuery::Status => ("status", &[]),
             KvQuery::Users(_) => ("users", &[]),
@@ -223,11 +223,13 @@ impl<'a> Request<'a> {
             | Operation::CompareAndSwap { key, .. }
             | Operation::Add { key, .. }
             | Operation::Edit { key, .. }
-            | Operation::Copy { key, .. } => ("write", &key.canonical),
-            Operation::Delete { key } => ("delete", &key.canonical),
-            Operation::DeleteRange { keys } => ("delete", &keys.start),
+            | Operation::Copy { key, .. } => ("write", key.canonical.as_raw()),
+            Operation::Delete { key } => ("delete", key.canonical.as_raw()),
+            Operation::DeleteRange { keys } => ("delete", keys.start.as_raw()),
             Operation::Read { query, .. } => ("transaction", self.with_query(query).key),
-            Operation::If { conditions, .. } => ("transaction", conditions.first().map_or(&[], |it| &it.keys.start)),
+            Operation::If { conditions, .. } => {
+                ("transaction", conditions.first().map_or(&[], |it| it.keys.start.as_raw()))
+            }
             Operation::GrantLease { .. } | Operation::RenewLease { .. } | Operation::RevokeLease { .. } => {
                 ("lease", &[])
             }
@@ -260,7 +262,7 @@ impl Display for Request<'_> {
         } else if !self.key.is_empty() {
             let shown = shorten(self.key);
             // A literal escapes all characters that are not printable.
-            let key = Key { canonical: shown.to_vec().into(), literal: None };
+            let key = Key { canonical: CanonicalKey::copy_from_raw(shown), literal: None };
             write!(f, " {key}{}", if shown.len() < self.key.len() { "..." } else { "" })?;
         }
         // A zero stands for a number that was not measured.

@@ -76,7 +76,8 @@ impl WatchGroup {
             Ok((store.revision(), from.and_then(|from| compaction_error(store, from)).map(Box::new)))
         };
         let begun = self.store.read_checked(Consistency::Local, begin).await;
-        let (revision, start_error) = begun.inspect_err(|error| self.store.log_denial("watch", &keys.start, error))?;
+        let (revision, start_error) =
+            begun.inspect_err(|error| self.store.log_denial("watch", keys.start.as_raw(), error))?;
 
         let from = from.unwrap_or(revision.saturating_add(1).into());
         let wakeup = Wakeup { active: self.active.clone(), label };
@@ -142,7 +143,8 @@ impl Watcher {
             self.subscription.read(store, last)
         };
         let page = local.read(Consistency::Local, read).await?.map_err(LocalError::from);
-        page.inspect_err(|error| local.log_denial("watch", &self.keys.start, error))?.ok_or_else(unexpected_reply)
+        page.inspect_err(|error| local.log_denial("watch", self.keys.start.as_raw(), error))?
+            .ok_or_else(unexpected_reply)
     }
 }
 

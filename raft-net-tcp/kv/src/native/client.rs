@@ -7,14 +7,13 @@
 //! A *canonical key* is the form of a key by which the store compares and orders it: `Key::canonical`. A *revision* is
 //! the number of a change of the store.
 
-use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::internals::DataSummary;
 use raft_kv::store::{
-    Expiry, InlineList, Key, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, Operations, Outcomes,
-    QueryReply, RangePage, RangeQuery, StoreStatus, Value,
+    CanonicalKey, Expiry, InlineList, Key, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, Operations,
+    Outcomes, QueryReply, RangePage, RangeQuery, StoreStatus, Value,
 };
-use raft_net_tcp::{Client, ClientError, ClientResponse};
+use raft_net_tcp::{Client, ClientError, ClientOptions, ClientResponse};
 use raft_typed::codec;
 
 use crate::native::error::KvError;
@@ -33,28 +32,23 @@ pub use watch::{KeyHistory, KeyWatch};
 
 /// A client of the key-value machine. Each write is applied exactly once, and each read is linearizable.
 ///
-/// It sends one request at a time. Give each task a [clone](Client::clone). [`KeyWatch`] and [`Lock`] have further
-/// examples.
+/// Keys and values can be text, bytes or a [`Literal`](crate::Literal).
+///
+/// It sends one request at a time. Give each task a [clone](Client::clone), which is cheap. [`KeyWatch`] and [`Lock`]
+/// have further examples.
 ///
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use raft_kv::store::{Condition, Expiry, Key, Operation, Value};
-/// use raft_net_kv::KvClient;
-/// use raft_net_tcp::{Client, ClientOptions};
+/// use raft_net_kv::{Condition, Expiry, KvClient, Operation};
 ///
 /// # async fn example() -> Result<(), raft_net_kv::KvError> {
-/// let address = "127.0.0.1:8001";
-/// let mut options = ClientOptions::default();
-/// // "example" is the default of `raftkv server --cluster`.
-/// options.cluster = "example".into();
-/// let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, address)], options));
-/// let key = Key::of_bytes(b"session");
-/// let value = Value::of_bytes(b"ada");
-/// client.put_with(key.clone(), value, Expiry::After(Duration::from_secs(30))).await?;
+/// let mut client = KvClient::connect("127.0.0.1:8001");
+/// client.put_with("session", "ada", Expiry::After(Duration::from_secs(30))).await?;
 ///
-/// let exists = Condition::exists(&key.canonical, true);
-/// let was_open = client.transaction(vec![exists], vec![Operation::Delete { key }], vec![]).await?.value.holds;
+/// let exists = Condition::exists("session", true);
+/// let close = Operation::Delete { key: "session".into() };
+/// let was_open = client.transaction(vec![exists], vec![close], vec![]).await?.value.holds;
 /// assert!(was_open);
 /// # Ok(())
 /// # }
@@ -72,6 +66,19 @@ pub struct KvClient {
 }
 
 impl KvClient {
+    /// The name of the cluster that the servers of `raftkv` have unless they are started with `--cluster`.
+    pub const DEFAULT_CLUSTER: &str = "example";
+
+    /// Creates a client from the address of any server, `HOST:PORT`, for a cluster with the
+    /// [default name](Self::DEFAULT_CLUSTER). It connects at its first request, and learns the other servers then.
+    ///
+    /// For another name, several addresses or TLS, use [`new`](Self::new).
+    pub fn connect(address: impl ToString) -> Self {
+        let mut options = ClientOptions::default();
+        options.cluster = Self::DEFAULT_CLUSTER.into();
+        Self::new(Client::new([(Client::ANY_SERVER, address)], options))
+    }
+
     /// Sends its requests through `client`.
     #[must_use]
     pub fn new(client: Client) -> Self {
@@ -84,18 +91,27 @@ impl KvClient {
     }
 
     /// Stores `value` under `key`.
-    pub async fn put(&mut self, key: Key, value: Value) -> Result<ClientResponse<OperationOutcome>, KvError> {
+    pub async fn put(
+        &mut self,
+        key: impl Into<Key>,
+        value: impl Into<Value>,
+    ) -> Result<ClientResponse<OperationOutcome>, KvError> {
         self.write(Operation::put(key, value)).await
     }
 
     /// Stores `value` under `key` until it expires. Returns the revision of this change.
-    pub async fn put_with(&mut self, key: Key, value: Value, expiry: Expiry) -> Result<ClientResponse<u64>, KvError> {
-        self.apply(Operation::Write { key, value: Some(value), expiry }).await
+    pub async fn put_with(
+        &mut self,
+        key: impl Into<Key>,
+        value: impl Into<Value>,
+        expiry: Expiry,
+    ) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::Write { key: key.into(), value: Some(value.into()), expiry }).await
     }
 
     /// Deletes `key`.
-    pub async fn delete(&mut self, key: Key) -> Result<ClientResponse<OperationOutcome>, KvError> {
-        self.write(Operation::Delete { key }).await
+    pub async fn delete(&mut self, key: impl Into<Key>) -> Result<ClientResponse<OperationOutcome>, KvError> {
+        self.write(Operation::Delete { key: key.into() }).await
     }
 
     /// Deletes all keys in a range in one revision, and returns their number.
@@ -135,15 +151,16 @@ impl KvClient {
         }
     }
 
-    /// Reads the value under a canonical key.
-    pub async fn get(&mut self, canonical: Bytes) -> Result<ClientResponse<Option<Value>>, KvError> {
+    /// Reads the value under `key`.
+    pub async fn get(&mut self, key: impl Into<CanonicalKey>) -> Result<ClientResponse<Option<Value>>, KvError> {
         let found = |reply| if let QueryReply::Value { value } = reply { Some(value) } else { None };
-        self.query(&KvQuery::Get { key: canonical }, found).await
+        self.query(&KvQuery::Get { key: key.into() }, found).await
     }
 
-    /// Reads records, with their revisions. A large range takes several requests, which all read the same revision.
-    pub async fn range(&mut self, query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
-        self.range_with(query, |_| {}).await
+    /// Reads the records of a [`KeyRange`] or a [`RangeQuery`], with their revisions. A large range takes several
+    /// requests, which all read the same revision.
+    pub async fn range(&mut self, query: impl Into<RangeQuery>) -> Result<ClientResponse<RangePage>, KvError> {
+        self.range_with(query.into(), |_| {}).await
     }
 
     /// Like [`range`](Self::range), but calls `take` after each request with the records so far. If the query is in the
@@ -182,11 +199,14 @@ impl KvClient {
         Ok(codec::decode::<SummaryResponse>(&response).map_err(|_| ClientError::UnexpectedReply)??)
     }
 
-    /// Returns the index of the log entry that last wrote a canonical key.
-    pub async fn last_write(&mut self, canonical: Bytes) -> Result<ClientResponse<Option<LogIndex>>, KvError> {
+    /// Returns the index of the log entry that last wrote `key`.
+    pub async fn last_write(
+        &mut self,
+        key: impl Into<CanonicalKey>,
+    ) -> Result<ClientResponse<Option<LogIndex>>, KvError> {
         let found =
             |reply| if let QueryReply::Written { height, .. } = reply { Some(height.map(LogIndex)) } else { None };
-        self.query(&KvQuery::Written { key: canonical }, found).await
+        self.query(&KvQuery::Written { key: key.into() }, found).await
     }
 
     /// Writes an operation whose outcome is a revision.

@@ -17,6 +17,7 @@ use super::command_table::{self, CommandSpec};
 use super::cursors::ScanCursors;
 use super::parser::{SkippedCommand, copy_words};
 use super::transaction::TransactionCommand;
+use raft_kv::store::CanonicalKey;
 
 pub(super) mod expiry;
 pub(super) mod keys;
@@ -132,13 +133,13 @@ pub(super) fn check_database(word: &[u8]) -> Result<(), &'static str> {
 
 /// Returns the *canonical key* for the name of a Redis key: the bytes under which the store keeps it. The store has
 /// keys of several types, and those of Redis are of type bytes.
-pub(super) fn canonical(key: &[u8]) -> Bytes {
-    Literal::key_of_bytes(key).into()
+pub(super) fn canonical(key: &[u8]) -> CanonicalKey {
+    Literal::key_of_bytes(key)
 }
 
 /// Reverses [`canonical`], which puts a type tag in front.
-pub(super) fn key_name(canonical: &[u8]) -> &[u8] {
-    canonical.get(1..).unwrap_or_default()
+pub(super) fn key_name(canonical: &CanonicalKey) -> &[u8] {
+    canonical.as_raw().get(1..).unwrap_or_default()
 }
 
 /// Returns the name of an option in lower case, for a `match`. It is cut to 16 bytes, which need no allocation. All
@@ -282,7 +283,7 @@ mod tests {
         let cursors = ScanCursors::new(0);
         let RedisCommand::Read(read) = parse("scan 0 match a[xy]* count 2") else { panic!() };
         let Some(KvQuery::Range(range)) = read.queries.first() else { panic!("{read:?}") };
-        assert_eq!((&range.keys, range.limit), (&KeyRange::prefix(b"\x21a"), 2));
+        assert_eq!((&range.keys, range.limit), (&KeyRange::prefix("a"), 2));
         let mut out = ReplyBuffer::default();
         let page = page([Key::of_bytes(b"ax"), Key::of_bytes(b"az")], true);
         read.reply(&[page], &cursors, &mut out);
@@ -290,6 +291,6 @@ mod tests {
         let next = RedisCommand::parse(&[b"scan", b"1"], &cursors);
         let RedisCommand::Read(next) = next else { panic!() };
         let Some(KvQuery::Range(range)) = next.queries.first() else { panic!("{next:?}") };
-        assert_eq!(&range.keys.start[..], b"\x21az\0");
+        assert_eq!(range.keys.start.as_raw(), b"\x21az\0");
     }
 }

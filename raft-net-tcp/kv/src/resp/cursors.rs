@@ -8,8 +8,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
+use raft_kv::store::CanonicalKey;
 
 /// One user's view of the table. A cursor is valid only for the user who got it: another one could learn about its key
 /// from the page that follows it.
@@ -26,10 +26,10 @@ struct CursorTable {
     /// The cursor of the first item of `keys`. The others follow consecutively.
     first: u64,
     /// The key of each cursor with its user, the oldest first.
-    keys: VecDeque<(Bytes, Option<Arc<str>>)>,
+    keys: VecDeque<(CanonicalKey, Option<Arc<str>>)>,
     /// The total length of these keys.
     bytes: usize,
-    after_random_key: Option<Bytes>,
+    after_random_key: Option<CanonicalKey>,
 }
 
 impl ScanCursors {
@@ -47,20 +47,20 @@ impl ScanCursors {
     }
 
     /// Stores the last key of a page, and returns the cursor for it. Drops the oldest cursors if the table is full.
-    pub(super) fn insert(&self, canonical: Bytes) -> u64 {
+    pub(super) fn insert(&self, canonical: CanonicalKey) -> u64 {
         let CursorTable { first, keys, bytes, .. } = &mut *self.table.lock();
-        *bytes = bytes.saturating_add(canonical.len());
+        *bytes = bytes.saturating_add(canonical.as_raw().len());
         keys.push_back((canonical, self.user.clone()));
         while keys.len() > CURSORS_MAX || *bytes > BYTES_MAX {
             let Some((oldest, _)) = keys.pop_front() else { break };
-            *bytes = bytes.saturating_sub(oldest.len());
+            *bytes = bytes.saturating_sub(oldest.as_raw().len());
             *first = first.saturating_add(1);
         }
         first.saturating_add(u64::try_from(keys.len().saturating_sub(1)).unwrap_or(0))
     }
 
     /// Returns the key of a cursor, or `None` if the cursor is unknown, has expired, or belongs to another user.
-    pub(super) fn get(&self, cursor: u64) -> Option<Bytes> {
+    pub(super) fn get(&self, cursor: u64) -> Option<CanonicalKey> {
         let table = self.table.lock();
         let index = usize::try_from(cursor.checked_sub(table.first)?).ok()?;
         let (key, user) = table.keys.get(index)?;
@@ -69,11 +69,11 @@ impl ScanCursors {
 
     /// Returns the key at which the next `RANDOMKEY` begins. All users share it, because that command needs the
     /// permission for all keys.
-    pub(super) fn after_random_key(&self) -> Option<Bytes> {
+    pub(super) fn after_random_key(&self) -> Option<CanonicalKey> {
         self.table.lock().after_random_key.clone()
     }
 
-    pub(super) fn set_after_random_key(&self, canonical: Option<Bytes>) {
+    pub(super) fn set_after_random_key(&self, canonical: Option<CanonicalKey>) {
         self.table.lock().after_random_key = canonical;
     }
 }
@@ -91,24 +91,24 @@ mod tests {
     #[test]
     fn n5_the_oldest_cursors_expire() {
         let cursors = ScanCursors::new(u32::MAX);
-        let first = cursors.insert(Bytes::from("a"));
-        assert_eq!(cursors.get(first), Some(Bytes::from("a")));
+        let first = cursors.insert(CanonicalKey::from("a"));
+        assert_eq!(cursors.get(first), Some(CanonicalKey::from("a")));
         assert_eq!([0, first - 1, first + 1].map(|cursor| cursors.get(cursor)), [None, None, None]);
         let mut last = first;
         for _ in 0..CURSORS_MAX {
-            last = cursors.insert(Bytes::from("b"));
+            last = cursors.insert(CanonicalKey::from("b"));
         }
-        assert_eq!((cursors.get(first), cursors.get(last)), (None, Some(Bytes::from("b"))));
+        assert_eq!((cursors.get(first), cursors.get(last)), (None, Some(CanonicalKey::from("b"))));
         assert!(last < 10_u64.pow(14));
-        let large = cursors.insert(Bytes::from(vec![0; BYTES_MAX]));
-        assert_eq!((cursors.get(last), cursors.get(large).map(|key| key.len())), (None, Some(BYTES_MAX)));
+        let large = cursors.insert(CanonicalKey::from_raw(vec![0; BYTES_MAX].into()));
+        assert_eq!((cursors.get(last), cursors.get(large).map(|key| key.as_raw().len())), (None, Some(BYTES_MAX)));
     }
 
     #[test]
     fn cursors_are_invalid_after_a_restart() {
-        let cursor = ScanCursors::new(1 << 12).insert(Bytes::from("a"));
+        let cursor = ScanCursors::new(1 << 12).insert(CanonicalKey::from("a"));
         let restarted = ScanCursors::new(2 << 12);
-        restarted.insert(Bytes::from("b"));
+        restarted.insert(CanonicalKey::from("b"));
         assert_eq!(restarted.get(cursor), None);
     }
 }

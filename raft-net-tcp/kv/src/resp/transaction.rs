@@ -16,8 +16,8 @@
 
 use bytes::Bytes;
 use raft_kv::store::{
-    Comparison, Condition, Field, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply, StoreStatus,
-    TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    CanonicalKey, Comparison, Condition, Field, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply,
+    StoreStatus, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
 };
 
 use super::command::{OneOrMore, RedisCommand};
@@ -89,14 +89,14 @@ impl RedisTransaction {
             (KvQuery::Written { key }, QueryReply::Written { height: None, .. }) => Some(key.clone()),
             _ => None,
         });
-        let missing: Vec<Bytes> = missing.collect();
+        let missing: Vec<CanonicalKey> = missing.collect();
 
         let checks = queries.into_iter().zip(replies);
         let checks = checks
             .map(|(query, reply)| Operation::Read { query: query.into(), expected: Some(reply.into()) })
             .collect();
         // A condition contains its key twice.
-        let condition_bytes = missing.iter().map(|key| 2 * key.len() + 1).sum();
+        let condition_bytes = missing.iter().map(|key| 2 * key.as_raw().len() + 1).sum();
         let added = self.add(checks, condition_bytes)?;
         self.watched = self.watched.saturating_add(added);
 

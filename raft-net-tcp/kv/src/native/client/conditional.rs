@@ -9,8 +9,8 @@ use std::iter;
 
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Comparison, Condition, Field, Key, KeyRange, KvQuery, Operation, OperationOutcome, QUERIES_MAX, QueryReply,
-    RangePage, RangeQuery, Value,
+    CanonicalKey, Comparison, Condition, Field, Key, KeyRange, KvQuery, Operation, OperationOutcome, QUERIES_MAX,
+    QueryReply, RangePage, RangeQuery, Value,
 };
 use raft_net_tcp::ClientResponse;
 
@@ -31,8 +31,7 @@ pub struct TransactionOutcome {
 
 /// A condition that compares a single key's value with a constant for which an equal literal may have other bytes.
 struct AmbiguousCondition<'a> {
-    /// The canonical key.
-    key: &'a [u8],
+    key: &'a CanonicalKey,
     comparison: Comparison,
     constant: &'a mut Value,
 }
@@ -41,10 +40,11 @@ impl KvClient {
     /// Stores `new` if the current value equals `expected` in Python.
     pub async fn compare_and_swap(
         &mut self,
-        key: Key,
-        mut expected: Value,
-        new: Value,
+        key: impl Into<Key>,
+        expected: impl Into<Value>,
+        new: impl Into<Value>,
     ) -> Result<ClientResponse<OperationOutcome>, KvError> {
+        let (key, mut expected, new) = (key.into(), expected.into(), new.into());
         for _ in 0..ATTEMPTS_MAX {
             let swap = Operation::CompareAndSwap { key: key.clone(), expected: expected.clone(), new: new.clone() };
             let response = self.write(swap).await?;
@@ -121,7 +121,7 @@ impl KvClient {
         &mut self,
         conditions: &VecDeque<AmbiguousCondition<'_>>,
     ) -> Result<ClientResponse<Vec<RangePage>>, KvError> {
-        let query = |key: &[u8]| KvQuery::Range(RangeQuery::new(KeyRange::key(key)).into());
+        let query = |key: &CanonicalKey| KvQuery::Range(RangeQuery::new(KeyRange::key(key)).into());
         let queries: Vec<_> = conditions.iter().take(QUERIES_MAX).map(|condition| query(condition.key)).collect();
         let page = |reply| if let QueryReply::Range(page) = reply { Some(*page) } else { None };
         select(self.query_all(queries.iter().collect()).await?, |replies| {

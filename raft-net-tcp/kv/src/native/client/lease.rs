@@ -7,10 +7,9 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use raft_kv::store::{
-    KeyRange, KeyRecord, KvQuery, Lease, LeaseId, LeasePage, Lifetime, Operation, OperationOutcome, PAGE_ITEMS_MAX,
-    QueryReply, RangeQuery, StoreError,
+    CanonicalKey, KeyRange, KeyRecord, KvQuery, Lease, LeaseId, LeasePage, Lifetime, Operation, OperationOutcome,
+    PAGE_ITEMS_MAX, QueryReply, RangeQuery, StoreError,
 };
 use raft_net_tcp::ClientResponse;
 use tokio::sync::watch;
@@ -68,7 +67,7 @@ impl KvClient {
     ///
     /// A lease with thousands of keys takes several requests. If the store changes between them, this method searches
     /// the whole store instead, which requires permission to read every key.
-    pub async fn lease(&mut self, id: LeaseId) -> Result<(Lease, Vec<Bytes>), KvError> {
+    pub async fn lease(&mut self, id: LeaseId) -> Result<(Lease, Vec<CanonicalKey>), KvError> {
         let (lease, first_keys, more) = self.lease_page(id, None).await?;
         if !more {
             return Ok((lease, first_keys));
@@ -76,7 +75,7 @@ impl KvClient {
 
         // Each page shows the newest state, so the pages only fit together while the revision stays the same.
         let revision = self.store_status().await?.value.revision;
-        let mut all: Vec<Bytes> = Vec::new();
+        let mut all: Vec<CanonicalKey> = Vec::new();
         loop {
             let (lease, keys, more) = self.lease_page(id, all.last()).await?;
             all.extend(keys);
@@ -107,15 +106,19 @@ impl KvClient {
     }
 
     /// Returns a lease, a page of its keys that follow the key `after`, and whether there are more.
-    async fn lease_page(&mut self, id: LeaseId, after: Option<&Bytes>) -> Result<(Lease, Vec<Bytes>, bool), KvError> {
-        let keys_from = after.map_or(Some(Bytes::new()), |last| KeyRange::key(last).end);
+    async fn lease_page(
+        &mut self,
+        id: LeaseId,
+        after: Option<&CanonicalKey>,
+    ) -> Result<(Lease, Vec<CanonicalKey>, bool), KvError> {
+        let keys_from = after.map_or(Some(KeyRange::ALL.start), |last| KeyRange::key(last).end);
         let found = |reply| if let QueryReply::Lease(page) = reply { Some(*page) } else { None };
         let LeasePage { lease, keys, more } = self.query(&KvQuery::Lease { id, keys_from }, found).await?.value;
         Ok((lease.ok_or(StoreError::LeaseNotFound(id))?, keys, more))
     }
 
     /// Finds the keys of a lease among all keys of one revision.
-    async fn search_keys_of(&mut self, id: LeaseId) -> Result<Vec<Bytes>, KvError> {
+    async fn search_keys_of(&mut self, id: LeaseId) -> Result<Vec<CanonicalKey>, KvError> {
         let mut query = RangeQuery::new(KeyRange::ALL);
         query.keys_only = true;
         let keep_attached = |records: &mut Vec<KeyRecord>| records.retain(|it| it.meta.lifetime == Lifetime::Lease(id));

@@ -25,7 +25,7 @@ use crate::native::error::KvError;
 /// # async fn send_invoices(fencing_token: u64) {}
 /// # async fn example(mut client: raft_net_kv::KvClient) -> Result<(), raft_net_kv::KvError> {
 /// let lease = client.keep_lease(Duration::from_secs(10)).await?;
-/// let lock = client.lock(b"invoices", lease).await?;
+/// let lock = client.lock("invoices", lease).await?;
 /// tokio::select! {
 ///     () = send_invoices(lock.token()) => {}
 ///     error = lock.lost() => return Err(error),
@@ -51,7 +51,7 @@ impl KvClient {
     ///
     /// # Cancel safety
     /// Dropping the future revokes the lease, so you lose your place in the queue.
-    pub async fn lock(&mut self, name: &[u8], lease: KeptLease) -> Result<Lock, KvError> {
+    pub async fn lock(&mut self, name: impl AsRef<[u8]>, lease: KeptLease) -> Result<Lock, KvError> {
         self.campaign(name, Value::of_bytes(b""), lease).await
     }
 
@@ -65,7 +65,13 @@ impl KvClient {
 
     /// Waits until this client leads an election. That is a [lock](Self::lock) with a value, such as the address of the
     /// leader.
-    pub async fn campaign(&mut self, name: &[u8], value: Value, lease: KeptLease) -> Result<Lock, KvError> {
+    pub async fn campaign(
+        &mut self,
+        name: impl AsRef<[u8]>,
+        value: impl Into<Value>,
+        lease: KeptLease,
+    ) -> Result<Lock, KvError> {
+        let name = name.as_ref();
         let key = Key::of_bytes(&[name, format!("/{:x}", lease.id().0).as_bytes()].concat());
         // The revision that creates the key is its place in the queue, and also the fencing token.
         let token = self.put_with(key.clone(), value, Expiry::Lease(lease.id())).await?.value;
@@ -78,19 +84,24 @@ impl KvClient {
     }
 
     /// Changes the value of the leader, if `lock` is still held.
-    pub async fn proclaim(&mut self, lock: &Lock, value: Value) -> Result<(), KvError> {
-        let write = Operation::Write { key: lock.key.clone(), value: Some(value), expiry: Expiry::Keep };
+    pub async fn proclaim(&mut self, lock: &Lock, value: impl Into<Value>) -> Result<(), KvError> {
+        let write = Operation::Write { key: lock.key.clone(), value: Some(value.into()), expiry: Expiry::Keep };
         let outcome = self.transaction(vec![lock.condition()], vec![write], Vec::new()).await?.value;
         if outcome.holds { Ok(()) } else { Err(KvError::LockLost) }
     }
 
     /// Returns the record of an election's leader, or of a lock's holder.
-    pub async fn leader(&mut self, name: &[u8]) -> Result<Option<KeyRecord>, KvError> {
-        Ok(self.range(oldest_contender(name)).await?.value.records.pop())
+    pub async fn leader(&mut self, name: impl AsRef<[u8]>) -> Result<Option<KeyRecord>, KvError> {
+        Ok(self.range(oldest_contender(name.as_ref())).await?.value.records.pop())
     }
 
     /// Waits until the [leader](Self::leader) or its value differs from `known`, and returns it.
-    pub async fn next_leader(&mut self, name: &[u8], known: Option<&KeyRecord>) -> Result<Option<KeyRecord>, KvError> {
+    pub async fn next_leader(
+        &mut self,
+        name: impl AsRef<[u8]>,
+        known: Option<&KeyRecord>,
+    ) -> Result<Option<KeyRecord>, KvError> {
+        let name = name.as_ref();
         loop {
             let RangePage { mut records, revision, .. } = self.range(oldest_contender(name)).await?.value;
             if records.first() != known {
@@ -216,7 +227,7 @@ impl Lock {
 
 /// Returns the query for the keys of all contenders, the oldest first.
 fn contenders(name: &[u8]) -> RangeQuery {
-    let keys = KeyRange::prefix(&Key::of_bytes(&[name, b"/"].concat()).canonical);
+    let keys = KeyRange::prefix(Key::of_bytes(&[name, b"/"].concat()));
     let mut query = RangeQuery::new(keys);
     query.sort_by = SortBy::CreateRevision;
     query.keys_only = true;

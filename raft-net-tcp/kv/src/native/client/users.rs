@@ -19,8 +19,8 @@ impl KvClient {
     /// # Errors
     /// Among others, [`WrongPassword`](raft_kv::users::UserError::WrongPassword), and
     /// [`NotEnabled`](raft_kv::users::UserError::NotEnabled) while users are off.
-    pub async fn log_in(&mut self, name: &str, password: &[u8]) -> Result<String, KvError> {
-        let request = codec::encode(&StoreRequest::LogIn { name: name.into(), password: password.into() });
+    pub async fn log_in(&mut self, name: &str, password: impl AsRef<[u8]>) -> Result<String, KvError> {
+        let request = codec::encode(&StoreRequest::LogIn { name: name.into(), password: password.as_ref().into() });
         let mut retries = self.client.servers().count().max(1);
         let response = loop {
             // Find a server for the login with a cheap query. Only one that is in contact with the leader answers it.

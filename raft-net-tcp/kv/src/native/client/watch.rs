@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use raft_core::NodeId;
-use raft_kv::store::{EventDetail, KeyEvent, KeyRange, KeyRecord, RangeQuery, StoreError};
+use raft_kv::store::{CanonicalKey, EventDetail, KeyEvent, KeyRange, KeyRecord, RangeQuery, StoreError};
 use raft_net_tcp::{ClientError, ClientResponse};
 use raft_typed::codec;
 use tokio::time::sleep;
@@ -25,10 +25,10 @@ use crate::native::request::{PollRequest, PollResponse, StoreRequest};
 /// The changes of a range of keys: in order, without gaps and without repeats, also if servers fail.
 ///
 /// ```no_run
-/// # use raft_kv::store::{EventDetail, Key, KeyRange, RangeQuery};
+/// # use raft_net_kv::{EventDetail, KeyRange};
 /// # async fn example(mut client: raft_net_kv::KvClient) -> Result<(), raft_net_kv::KvError> {
-/// let keys = KeyRange::prefix(&Key::of_bytes(b"services/").canonical);
-/// let present = client.range(RangeQuery::new(keys.clone())).await?.value;
+/// let keys = KeyRange::prefix("services/");
+/// let present = client.range(keys.clone()).await?.value;
 /// let mut watch = client.watch(keys, Some(present.revision + 1), EventDetail::Values).await?;
 /// loop {
 ///     for event in watch.next().await? {
@@ -98,9 +98,9 @@ impl KvClient {
         Ok(Cursor { template: self.clone(), source, request, incomplete: Vec::new() })
     }
 
-    /// Returns the changes of a canonical key that are still in the history.
-    pub async fn history(&mut self, canonical: &[u8]) -> Result<KeyHistory, KvError> {
-        let (pages, complete_since) = self.history_pages(canonical, |events| events).await?;
+    /// Returns the changes of `key` that are still in the history.
+    pub async fn history(&mut self, key: impl Into<CanonicalKey>) -> Result<KeyHistory, KvError> {
+        let (pages, complete_since) = self.history_pages(key.into(), |events| events).await?;
         Ok(KeyHistory { events: pages.into_iter().flatten().collect(), complete_since })
     }
 
@@ -109,10 +109,10 @@ impl KvClient {
     #[doc(hidden)]
     pub async fn history_pages<T>(
         &mut self,
-        canonical: &[u8],
+        key: CanonicalKey,
         convert: impl Fn(Vec<KeyEvent>) -> T,
     ) -> Result<(Vec<T>, u64), KvError> {
-        let keys = KeyRange::key(canonical);
+        let keys = KeyRange::key(key);
         let current = self.range(RangeQuery::new(keys.clone())).await?.value;
         let mut cursor = self.cursor(keys, Some(1), EventDetail::PreviousValues).await?;
         cursor.request.waits = false;

@@ -7,7 +7,8 @@
 use std::time::{Duration, SystemTime};
 
 use raft_kv::store::{
-    Comparison, Condition, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Lifetime, Operation, StoreStatus,
+    CanonicalKey, Comparison, Condition, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Lifetime, Operation,
+    StoreStatus,
 };
 
 use super::keys::names_in;
@@ -67,14 +68,14 @@ pub(in crate::resp) fn expire(call: &Call<'_>, format: TimeFormat) -> Translatio
 
 /// `PERSIST key`: removes the expiry.
 pub(in crate::resp) fn persist(call: &Call<'_>) -> Translation {
-    let exists = Condition::exists(&canonical(call.word(1)), true);
+    let exists = Condition::exists(canonical(call.word(1)), true);
     write(WriteReplyForm::Flag, replace_expiry(call.word(1), vec![exists], Expiry::Never))
 }
 
 /// `TTL key`, and its variants for the other formats. The record of the key has the date, and the status has the
 /// current time. For a key on a lease, the connection looks up the date with `LocalStore::resolve_lease`.
 pub(in crate::resp) fn ttl(call: &Call<'_>, format: TimeFormat) -> Translation {
-    read(ReadReplyForm::Expiry(format), [names_in(KeyRange::key(&canonical(call.word(1))), 1), KvQuery::Status])
+    read(ReadReplyForm::Expiry(format), [names_in(KeyRange::key(canonical(call.word(1))), 1), KvQuery::Status])
 }
 
 /// Returns the operations that set the expiry of a key and keep its value, if the conditions hold. These must imply
@@ -89,7 +90,7 @@ pub(super) fn replace_expiry(name: &[u8], conditions: Vec<Condition>, expiry: Ex
 }
 
 /// Returns the conditions that a key exists, and has neither a date nor a lease.
-fn is_permanent(canonical: &[u8]) -> Vec<Condition> {
+fn is_permanent(canonical: &CanonicalKey) -> Vec<Condition> {
     let fields = [Field::Expiry(Expiry::Never), Field::Lease(LeaseId(0))];
     fields.map(|field| Condition::new(canonical, Comparison::Equal, field)).into()
 }

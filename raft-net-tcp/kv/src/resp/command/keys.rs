@@ -100,7 +100,7 @@ pub(in crate::resp) fn flush(call: &Call<'_>) -> Translation {
 /// `KEYS pattern`. The query returns the first slice of the range, and `connection/pipelines.rs` reads the others.
 pub(in crate::resp) fn keys(call: &Call<'_>) -> Translation {
     let pattern = pattern(call.word(1))?;
-    let query = names_in(KeyRange::prefix(&canonical(glob::prefix(&pattern))), u64::MAX);
+    let query = names_in(KeyRange::prefix(canonical(glob::prefix(&pattern))), u64::MAX);
     read(ReadReplyForm::Keys(pattern), [query])
 }
 
@@ -135,9 +135,9 @@ pub(in crate::resp) fn scan(call: &Call<'_>) -> Translation {
         }
     }
 
-    let mut keys = KeyRange::prefix(&canonical(matching.as_deref().map(glob::prefix).unwrap_or_default()));
+    let mut keys = KeyRange::prefix(canonical(matching.as_deref().map(glob::prefix).unwrap_or_default()));
     if cursor != 0 {
-        keys = keys.after(&call.cursors.get(cursor).ok_or(UNKNOWN_CURSOR)?);
+        keys = keys.after(call.cursors.get(cursor).ok_or(UNKNOWN_CURSOR)?);
     }
     read(ReadReplyForm::Page { pattern: matching, has_strings }, [names_in(keys, limit)])
 }
@@ -160,7 +160,7 @@ pub(super) fn reply_with_page(
             break;
         }
         count += 1;
-        bytes = bytes.saturating_add(record.key.canonical.len());
+        bytes = bytes.saturating_add(record.key.canonical.as_raw().len());
     }
     let page = records.get(..count).unwrap_or_default();
 
@@ -187,12 +187,12 @@ pub(in crate::resp) fn randomkey(call: &Call<'_>) -> Translation {
 pub(super) fn reply_with_random(first: &RangePage, next: &RangePage, cursors: &ScanCursors, out: &mut ReplyBuffer) {
     let key = next.records.choose(&mut rand::rng()).or(first.records.first()).map(|record| &record.key.canonical);
     cursors.set_after_random_key(key.and_then(|key| KeyRange::key(key).end));
-    out.bulk_or_null(key.map(|key| key_name(key)));
+    out.bulk_or_null(key.map(key_name));
 }
 
 /// Returns the range of all keys that Redis clients can name: those of type bytes.
 pub(in crate::resp) fn all() -> KeyRange {
-    KeyRange::prefix(&canonical(b""))
+    KeyRange::prefix(canonical(b""))
 }
 
 /// Returns a query for the first `limit` keys of a range, with their metadata but without their values.

@@ -64,7 +64,7 @@ pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
     let put = put_until(name, value, options.expiry(call)?.unwrap_or(Expiry::Never));
     let operations = match options.exists {
         None => vec![put],
-        Some(exists) => only_if([Condition::exists(&canonical(name), exists)], [put]),
+        Some(exists) => only_if([Condition::exists(canonical(name), exists)], [put]),
     };
     if options.returns_old {
         return with_old_value(name, operations);
@@ -89,7 +89,7 @@ pub(in crate::resp) fn getdel(call: &Call<'_>) -> Translation {
 /// `GETEX key [EX time | PX time | EXAT date | PXAT date | PERSIST]`: returns the value, and changes its expiry.
 pub(in crate::resp) fn getex(call: &Call<'_>) -> Translation {
     let name = call.word(1);
-    let exists = vec![Condition::exists(&canonical(name), true)];
+    let exists = vec![Condition::exists(canonical(name), true)];
     let operations = match SetOptions::parse(call.words_from(2), false)?.expiry(call) {
         Ok(None) => return get(call),
         // A key that has no expiry is not written, so a `WATCH` of it is not disturbed.
@@ -108,7 +108,7 @@ pub(in crate::resp) fn mset(call: &Call<'_>) -> Translation {
 /// `MSETNX key value ...`, and `SETNX`: sets all keys, but only if none of them exists.
 pub(in crate::resp) fn msetnx(call: &Call<'_>) -> Translation {
     let pairs = pairs(call)?;
-    let are_missing = pairs.iter().map(|[name, _]| Condition::exists(&canonical(name), false));
+    let are_missing = pairs.iter().map(|[name, _]| Condition::exists(canonical(name), false));
     write(WriteReplyForm::Flag, only_if(are_missing, pairs.iter().map(|[name, value]| put(name, value))))
 }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 ///
 /// Invariant: `Long` has more than [`SHORT_BYTES_MAX`]. In `Short`, the bytes after the first `len` are zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum CanonicalKey {
+pub(super) enum CompactKey {
     Short { len: u8, bytes: [u8; SHORT_BYTES_MAX] },
     Long(Arc<[u8]>),
 }
@@ -28,10 +28,10 @@ fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
     (first, last)
 }
 
-/// Makes the size of [`CanonicalKey`] three words: 22 bytes, the length and the variant.
+/// Makes the size of [`CompactKey`] three words: 22 bytes, the length and the variant.
 const SHORT_BYTES_MAX: usize = 22;
 
-impl CanonicalKey {
+impl CompactKey {
     /// Returns the inline form, or `None` if the key is too long for it. It never allocates.
     pub(super) fn short(canonical: &[u8]) -> Option<Self> {
         let mut bytes = [0; SHORT_BYTES_MAX];
@@ -40,13 +40,13 @@ impl CanonicalKey {
     }
 }
 
-impl From<&[u8]> for CanonicalKey {
+impl From<&[u8]> for CompactKey {
     fn from(canonical: &[u8]) -> Self {
         Self::short(canonical).unwrap_or_else(|| Self::Long(canonical.into()))
     }
 }
 
-impl Deref for CanonicalKey {
+impl Deref for CompactKey {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -57,13 +57,13 @@ impl Deref for CanonicalKey {
     }
 }
 
-impl Borrow<[u8]> for CanonicalKey {
+impl Borrow<[u8]> for CompactKey {
     fn borrow(&self) -> &[u8] {
         self
     }
 }
 
-impl Ord for CanonicalKey {
+impl Ord for CompactKey {
     /// Compares two short keys word by word. The zeros after the shorter key are never greater than the bytes of the
     /// longer one. If those are zeros too, the lengths decide.
     #[inline]
@@ -77,7 +77,7 @@ impl Ord for CanonicalKey {
     }
 }
 
-impl PartialOrd for CanonicalKey {
+impl PartialOrd for CompactKey {
     #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
@@ -94,11 +94,11 @@ mod tests {
     fn a_key_of_any_length_takes_three_words() {
         for len in [0, 1, SHORT_BYTES_MAX - 1, SHORT_BYTES_MAX, SHORT_BYTES_MAX + 1, 1000] {
             let bytes = vec![7; len];
-            let canonical = CanonicalKey::from(&bytes[..]);
+            let canonical = CompactKey::from(&bytes[..]);
             assert_eq!(canonical[..], bytes);
-            assert_eq!(matches!(canonical, CanonicalKey::Short { .. }), len <= SHORT_BYTES_MAX);
+            assert_eq!(matches!(canonical, CompactKey::Short { .. }), len <= SHORT_BYTES_MAX);
         }
-        assert_eq!(size_of::<CanonicalKey>(), 24);
+        assert_eq!(size_of::<CompactKey>(), 24);
     }
 
     proptest! {
@@ -108,7 +108,7 @@ mod tests {
             b in proptest::collection::vec(0..3_u8, 0..4)
         ) {
             let [a, b] = [a, b].map(|end| [&prefix[..], &end].concat());
-            let order = CanonicalKey::from(&a[..]).cmp(&CanonicalKey::from(&b[..]));
+            let order = CompactKey::from(&a[..]).cmp(&CompactKey::from(&b[..]));
             prop_assert_eq!(order, a.cmp(&b));
         }
     }
