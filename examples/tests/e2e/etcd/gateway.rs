@@ -27,7 +27,9 @@ fn the_gateway_speaks_the_json_of_etcd() {
         (status, message)
     };
     let version = request(&cluster, "GET /version", &json!({})).1.next().unwrap();
-    assert_eq!(version, json!({"etcdserver": "3.5.30", "etcdcluster": "3.5.0"}));
+    assert_eq!(version, json!({"etcdserver": "3.6.17", "etcdcluster": "3.6.0"}));
+    let (_, status) = post("maintenance/status", json!({}));
+    assert_eq!((&status["storageVersion"], &status["downgradeInfo"]), (&json!("3.6.0"), &json!({})));
     assert_eq!(post("lease/grant", json!({"TTL": 600, "ID": "7"})), (200, json!({"ID": "7", "TTL": "600"})));
     let (_, mut watch) = request(&cluster, "POST /v3/watch", &json!({"create_request": {"key": "aw=="}}));
     assert_eq!(watch.next().unwrap()["result"]["created"], true);

@@ -185,7 +185,7 @@ async fn the_member_list_has_the_etcd_port_of_each_server() {
     };
     in_time(async { while urls().await != expected {} }).await;
     let status: StatusResponse = etcd.0.call(STATUS, &()).await.unwrap();
-    assert_eq!((status.leader, status.header.unwrap().member_id, &status.version[..]), (leader.into(), 2, "3.5.30"));
+    assert_eq!((status.leader, status.header.unwrap().member_id, &status.version[..]), (leader.into(), 2, "3.6.17"));
 }
 
 #[tokio::test]
@@ -193,6 +193,14 @@ async fn the_status_of_an_empty_store_has_a_size_and_the_quota() {
     let cluster = EtcdCluster::start(1, &["--quota-mib=64"]);
     let status: StatusResponse = cluster.connect(1).await.0.call(STATUS, &()).await.unwrap();
     assert_eq!((status.db_size, status.db_size_in_use, status.db_size_quota), (1, 1, 64 << 20));
+}
+
+#[tokio::test]
+async fn the_status_has_the_fields_of_etcd_3_6() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let status: StatusResponse = cluster.connect(1).await.0.call(STATUS, &()).await.unwrap();
+    assert_eq!(status.storage_version, "3.6.0");
+    assert_eq!(status.downgrade_info, Some(DowngradeInfo { enabled: false }));
 }
 
 #[tokio::test]

@@ -29,7 +29,8 @@ async fn d16_a_snapshot_that_was_saved_under_writes_and_compactions_is_restored(
     let mut call = etcd.0.open(BACKUP).await.unwrap();
     call.send(&()).unwrap();
     let mut file = Vec::new();
-    while let Some(SnapshotResponse { remaining_bytes, blob }) = in_time(call.next()).await.unwrap() {
+    while let Some(SnapshotResponse { remaining_bytes, blob, version }) = in_time(call.next()).await.unwrap() {
+        assert_eq!(version, "3.6.0");
         if file.len() % (1 << 19) < blob.len() {
             etcd.put("later", &"v".repeat(1 << 20)).await;
         }

@@ -42,7 +42,7 @@ fn etcdctl_works_with_tls() {
         let health = run_program(&mut etcdctl("endpoint health --cluster"), "");
         health.status.success() && (health.stdout + &health.stderr).matches(" is healthy").count() == 3
     });
-    ran("endpoint status").prints("3.5.30");
+    ran("endpoint status").prints("3.6.17");
 
     let has_line = |process: &Process, line: &str| process.output().iter().any(|printed| printed == line);
     let watch = Process::start(&mut etcdctl("watch k --rev=1"));
@@ -61,7 +61,7 @@ fn etcdctl_gets_the_status_of_endpoints_that_are_urls() {
     let cluster = EtcdCluster::start(3, &[]);
     let mut command = Command::new("etcdctl");
     let ran = run_program(command.args(["--endpoints", &endpoints(&cluster), "endpoint", "status"]), "").code(0);
-    assert_eq!(ran.stdout.matches("3.5.30").count(), 3);
+    assert_eq!(ran.stdout.matches("3.6.17").count(), 3);
 }
 
 struct Kubernetes {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::kv::signed;
-use super::messages::{ResponseHeader, StatusResponse};
+use super::messages::{DowngradeInfo, ResponseHeader, StatusResponse};
 use super::{Handler, error};
 use crate::local::local_reads::LocalReads;
 use crate::local::{Consistency, LocalError};
@@ -63,7 +63,10 @@ impl Handler {
             errors: no_leader.into_iter().chain(alarms).chain(stall).collect(),
             db_size_in_use: size,
             is_learner: status.members.iter().any(|member| member.id == status.id && is_learner(member.role)),
+            storage_version: CLUSTER_VERSION.into(),
             db_size_quota: self.server().store.inbox.options().limits.max_state_bytes.map_or(0, signed),
+            // etcd always sends this field, so a client may dereference it without a check.
+            downgrade_info: Some(DowngradeInfo { enabled: false }),
         })
     }
 
@@ -135,10 +138,12 @@ async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leade
     }
 }
 
-/// The release whose behaviour this port follows. Clients select features by it, and kubeadm 1.34 refuses one
-/// below 3.5.24. `.ci/full etcd_3_5` compares the port with it.
-pub(super) const SERVER_VERSION: &str = "3.5.30";
-pub(super) const CLUSTER_VERSION: &str = "3.5.0";
+/// The etcd release that this port reports. Clients select features by it, and with `RejectOldCluster`, the Go client
+/// of etcd 3.7 refuses anything older than 3.6. Reporting 3.7 would promise RangeStream, which this port lacks.
+pub(super) const SERVER_VERSION: &str = "3.6.17";
+
+/// The version of the cluster and of its storage. In etcd, the patch level of both is always 0.
+pub(super) const CLUSTER_VERSION: &str = "3.6.0";
 
 /// The grace period of `follow_leader`, in election timeouts. It leaves room for a failover that needs more than one
 /// election.

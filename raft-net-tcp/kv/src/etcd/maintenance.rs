@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::call::Call;
+use super::cluster::CLUSTER_VERSION;
 use super::kv::{signed, unsigned};
 use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashRequest, HashResponse, HeaderResponse,
@@ -29,6 +30,9 @@ impl Handler {
         let memory = self.memory.connection.reservation();
         memory.grow(BACKUP_BYTES)?;
 
+        let response =
+            |remaining_bytes, blob| SnapshotResponse { remaining_bytes, blob, version: CLUSTER_VERSION.into() };
+
         // A thread reads the backup, at most one queued part ahead of the client.
         let (sender, mut parts) = mpsc::channel(1);
         let read = self.server().store.inbox.stream_backup(sender).map_err(backup_failed);
@@ -42,7 +46,7 @@ impl Handler {
                 while !part.is_empty() {
                     let blob = part.split_to(part.len().min(BLOB_BYTES));
                     let remaining_bytes = (part.len() + size_of::<raft_core::Digest>()) as u64;
-                    let sent = output.send([SnapshotResponse { remaining_bytes, blob }], &self.memory);
+                    let sent = output.send([response(remaining_bytes, blob)], &self.memory);
                     // A client that stops reading must not keep the thread and the memory of the backup.
                     timeout(self.server().limits.client_stall_max, sent).await.map_err(|_| error::timed_out())??;
                 }
@@ -52,7 +56,7 @@ impl Handler {
         };
 
         let (checksum, ()) = tokio::try_join!(read, send)?;
-        output.send([SnapshotResponse { remaining_bytes: 0, blob: checksum.0.to_vec().into() }], &self.memory).await
+        output.send([response(0, checksum.0.to_vec().into())], &self.memory).await
     }
 
     /// Begins a Raft snapshot, which frees the disk space of deleted data. The call does not wait for it, because it

@@ -321,6 +321,7 @@ messages! {
     SnapshotResponse {
         2 remaining_bytes: u64 = (uint64),
         3 blob: Bytes = (bytes = "bytes"),
+        4 version: String = (string),
     }
     StatusResponse {
         1 header: Option<ResponseHeader> = (message, optional),
@@ -333,7 +334,12 @@ messages! {
         8 errors: Vec<String> = (string, repeated),
         9 db_size_in_use as "dbSizeInUse": i64 = (int64),
         10 is_learner as "isLearner": bool = (bool),
+        11 storage_version as "storageVersion": String = (string),
         12 db_size_quota as "dbSizeQuota": i64 = (int64),
+        13 downgrade_info as "downgradeInfo": Option<DowngradeInfo> = (message, optional),
+    }
+    DowngradeInfo {
+        1 enabled: bool = (bool),
     }
     AlarmRequest {
         1 action: i32 = (int32) in AlarmAction,
