@@ -36,6 +36,16 @@ fn redis_cli_reads_and_writes_through_any_server() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
+fn redis_cli_keeps_its_help() {
+    let cluster = cluster();
+    let port = cluster.redis_port(1);
+    // redis-cli also shows its help if it can't connect.
+    assert_eq!(run("redis-cli", port, &["ping"], "").stdout, "PONG\n");
+    run("redis-cli", port, &["help", "get"], "").prints("summary:");
+}
+
+#[test]
 #[ignore = "needs redis-benchmark"]
 fn redis_benchmark_runs_with_any_server() {
     let cluster = cluster();

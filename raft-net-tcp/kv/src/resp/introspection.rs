@@ -29,6 +29,8 @@ pub(super) fn execute(arguments: &[Bytes], out: &mut ReplyBuffer) -> Result<(), 
             }
         }
         (b"count", []) => out.integer(COMMANDS.len()),
+        // redis-cli only falls back to its built-in help after an error. An empty reply would leave it with none.
+        (b"docs", []) => return Err("ERR this server has no documentation for its commands".into()),
         // Redis omits the commands for which it has no documentation, and we have none.
         (b"docs", _) => out.map(0),
         (b"list", filter) => list(filter, out)?,
@@ -108,7 +110,7 @@ const NAMES_MAX: usize = 1024;
 const HELP: [&str; 8] = [
     "COMMAND [<subcommand> [<argument> ...]]. Without a subcommand, it describes all commands.",
     "COUNT: Return the number of commands.",
-    "DOCS [<name> ...]: Return no documentation, because this server has none.",
+    "DOCS [<name> ...]: Return an empty reply, or an error without a name. This server has no documentation.",
     "GETKEYS <command>: Return the keys of a complete command.",
     "GETKEYSANDFLAGS <command>: Return the keys of a complete command, each with its access flags.",
     "HELP: Print this help.",
@@ -150,6 +152,7 @@ mod tests {
             ("getkeys lcs a b len", "*2 $1 a $1 b"),
             ("getkeysandflags set a get", "*1 *2 $1 a *2 +OW +update"),
             ("getkeys get a b", "-ERR Invalid number of arguments specified for command"),
+            ("docs", "-ERR this server has no documentation for its commands"),
             ("count x", "-ERR wrong number of arguments for 'command|count' command"),
             (&format!("info {}", "get ".repeat(1025)), "-ERR too many names: the limit is 1024"),
         ] {
