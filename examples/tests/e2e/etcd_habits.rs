@@ -68,3 +68,21 @@ fn systemd_is_told_once_the_server_is_ready() {
     let length = manager.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1\n");
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn systemd_is_told_through_an_abstract_socket() {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net::SocketAddr;
+
+    let cluster = Cluster::new(1);
+    // Abstract names are global, so use the unique name of the temporary directory.
+    let name = cluster.dir.path().file_name().unwrap().to_str().unwrap();
+    let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap();
+    manager.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+
+    let _server = Process::start(cluster.server_command(1).env("NOTIFY_SOCKET", format!("@{name}")));
+    let mut message = [0; 64];
+    let length = manager.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"READY=1\n");
+}
