@@ -167,6 +167,7 @@ fn a_starting_server_waits_while_another_one_stands_in_for_it() {
         let locks = std::fs::read_to_string("/proc/locks").unwrap();
         locks.lines().any(|line| line.contains("->") && line.split_whitespace().any(|word| word == pid))
     });
+    assert!(has_open_for_writing(&pid, "stand-in.lock"), "NFS would refuse the lock");
     directory.unlock().unwrap();
     stand_in.unlock().unwrap();
     cluster.client(1, &["put", "'a'", "1"]).ok();
@@ -174,6 +175,14 @@ fn a_starting_server_waits_while_another_one_stands_in_for_it() {
     // A directory that a running server holds is still refused.
     cluster.change_ports();
     run_program(&mut cluster.server_command(1), "").code(1).logs("in use");
+}
+
+/// Whether a process has opened a file with this name for writing. The permissions of a link in `/proc/PID/fd` show the
+/// descriptor's access mode.
+fn has_open_for_writing(pid: &str, name: &str) -> bool {
+    let mut links = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().map(|entry| entry.unwrap().path());
+    let link = links.find(|link| link.read_link().is_ok_and(|target| target.ends_with(name))).unwrap();
+    !link.symlink_metadata().unwrap().permissions().readonly()
 }
 
 /// Stops a server cleanly. After a crash, merely opening its log would bring the seal up to date.

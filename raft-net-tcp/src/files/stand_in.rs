@@ -70,7 +70,8 @@ pub(crate) async fn stand_in(inbox: Inbox, files: BlockFiles) {
 /// Waits until no server stands in within the parent of `dir`, and keeps it that way until the result is dropped.
 /// Returns `None` if none ever has.
 pub(super) fn wait_for_stand_in(dir: &Path) -> Option<File> {
-    let lock = File::open(dir.with_file_name(LOCK_NAME)).ok()?;
+    // NFS only grants an exclusive lock on a file that is open for writing.
+    let lock = File::options().write(true).open(dir.with_file_name(LOCK_NAME)).ok()?;
     lock.lock().ok()?;
     Some(lock)
 }
