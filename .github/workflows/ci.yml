@@ -22,7 +22,7 @@ jobs:
     container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The part `scripts` compares with an earlier commit to find the new files.
           fetch-depth: 0
@@ -36,7 +36,7 @@ jobs:
     container: rust:1.100-bookworm
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The check builds the last release.
           fetch-depth: 0
@@ -49,7 +49,7 @@ jobs:
     runs-on: windows-latest
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install 1.100 --profile minimal --component clippy && rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo clippy --locked --features raftkv/etcd -- -D warnings
@@ -63,7 +63,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install 1.100 --profile minimal --component clippy && rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
@@ -82,7 +82,7 @@ jobs:
       options: --privileged
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The part `upgrade` builds the last release.
           fetch-depth: 0
