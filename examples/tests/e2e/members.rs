@@ -245,7 +245,7 @@ fn errors_of_membership_commands_name_the_cause() {
     let unknown = error(&["remove", "77"], 1);
     assert!(unknown.contains("server 77"), "{unknown}");
     let taken = error(&["add", "4", &cluster.address(2)], 1);
-    assert!(taken.contains("the address of server 2"), "{taken}");
+    assert!(taken.contains("the address of server 2") && taken.contains("remove server 2 first"), "{taken}");
 
     let new_address = cluster.address(4);
     // Only the leader can name the obstacle, so it must give up before the client does. On a busy machine, a short timeout

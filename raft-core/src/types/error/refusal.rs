@@ -112,7 +112,10 @@ pub enum Refusal {
         id: NodeId,
     },
     /// Another member has the address of the server to add.
-    #[error("this is the address of server {holder}: use the address on which the new server listens")]
+    #[error(
+        "this is the address of server {holder}: if the new server replaces it, remove server {holder} first. Otherwise \
+         use the address on which the new server listens"
+    )]
     AddressTaken {
         /// The member that has it.
         holder: NodeId,
