@@ -405,8 +405,9 @@ pub enum Fault {
     /// This server has applied old entries, and its state differs from the one that they gave before (fault A1).
     #[error(
         "applying the log up to entry {index} gives another state or other replies than it gave before. Probably this \
-         release has changed `apply` without a new VERSION, or `apply` is not deterministic. This server stops, and keeps \
-         its files: start the previous release. To change `apply`, raise VERSION, and keep the old behaviour until `migrate`"
+         release has changed `apply` without a new VERSION, or `apply` is not deterministic. Turning serde_json's \
+         feature `preserve_order` on or off also changes the digest of a `Value`. This server stops, and keeps its files: \
+         start the previous release. To change `apply`, raise VERSION, and keep the old behaviour until `migrate`"
     )]
     ReplayDiffers {
         /// The entry.

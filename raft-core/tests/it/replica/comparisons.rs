@@ -77,6 +77,7 @@ fn a1_a_changed_replay_halts_all_servers_before_a_snapshot_and_the_previous_rele
         servers.run(1);
         for id in 1..=size {
             assert_eq!(servers[id].status().fault, Some(Fault::ReplayDiffers { index: LogIndex(4) }));
+            assert!(servers[id].status().fault.unwrap().to_string().contains("`preserve_order`"));
             assert_eq!(servers[id].status().snapshot_index, LogIndex(0));
             servers.restart(id);
         }
