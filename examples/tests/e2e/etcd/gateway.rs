@@ -60,6 +60,16 @@ fn the_gateway_speaks_the_json_of_etcd() {
     assert_eq!(post("kv/unknown", json!({})).0, 404);
 }
 
+#[test]
+fn a_txn_may_have_as_many_puts_as_the_store_allows() {
+    let cluster = EtcdCluster::start(1, &[]);
+    for (count, status) in [(4096, 200), (4097, 400)] {
+        let put = |number| json!({"request_put": {"key": format!("jobs{number:04}"), "value": "dg=="}});
+        let txn = json!({"compare": [], "success": (0..count).map(put).collect::<Vec<_>>(), "failure": []});
+        assert_eq!(request(&cluster, "POST /v3/kv/txn", &txn).0, status, "{count}");
+    }
+}
+
 /// Each Txn deletes all keys, and is then undone. That takes about 0.1 s in a debug build. With many more keys, the
 /// requests would time out on a busy machine.
 #[test]

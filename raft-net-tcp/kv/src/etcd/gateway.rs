@@ -177,7 +177,7 @@ impl JsonInput {
             // A tiny field can decode to hundreds of bytes, so the fields are counted before the parser runs. Each
             // follows one of these characters, which base64 does not contain.
             fields += data.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
-            if fields > FIELDS_MAX {
+            if fields > FIELDS_MAX + LIST_FIELDS_MAX {
                 return Err(error::too_many_operations());
             }
             memory.grow(data.len())?;
@@ -257,3 +257,7 @@ const fn http_status(code: Code) -> StatusCode {
         Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
+
+/// Unlike protobuf, JSON has a field for a list itself, and an empty list counts once more. This allows for the three
+/// lists of a Txn.
+const LIST_FIELDS_MAX: usize = 3 * 2;
