@@ -98,6 +98,7 @@ impl Literal {
     ///
     /// This is for command lines with several literals. Outside brackets, a literal therefore ends as early as
     /// possible: `'a' 'b'` are two strings, `1 -2j` are two numbers (but `1-2j` is one), and `1, 2` is not a tuple.
+    /// To limit its memory, it stops at a literal with more items than fit into a value of the store.
     ///
     /// ```
     /// use raft_kv::literal::Literal;

@@ -160,3 +160,20 @@ fn a_transaction_may_have_exactly_as_many_operations_as_the_limit() {
         );
     }
 }
+
+#[test]
+fn a_long_line_is_refused_with_the_limit_of_the_store() {
+    let cluster = Cluster::start(1);
+    let text = |bytes: usize| format!("'{}'", "a".repeat(bytes));
+    cluster.script(1, &[], &format!("put 1 {}", text(3 << 19))).ok();
+    // The lines that end in `?` would give a syntax error if the client parsed them to their end.
+    for (line, limit) in [
+        (format!("put 1 {}", text(4 << 20)), "1.5 MiB for a value"),
+        (format!("put 1 [{}?", "1,".repeat(600_000)), "1.5 MiB for a value"),
+        (format!("txn {}?", format!("put 1 {}; ", text(1 << 20)).repeat(2)), "the limit is 2 MiB"),
+        (format!("txn if {}?", format!("1 == {} and ", text(1 << 20)).repeat(2)), "the limit is 2 MiB"),
+    ] {
+        let error = cluster.script(1, &[], &line).code(2).error();
+        assert!(error.contains(limit), "{error}");
+    }
+}

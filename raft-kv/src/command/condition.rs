@@ -74,8 +74,9 @@ impl Condition {
         Self::new(key, if exists { Comparison::NotEqual } else { Comparison::Equal }, Field::Version(0))
     }
 
-    /// Returns the size of the keys and the constant, for the limit on the size of a transaction.
-    pub(super) fn bytes(&self) -> usize {
+    /// The size of its keys and its constant, which counts towards the size of a transaction.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         let constant = if let Field::Value(Value(bytes)) | Field::Text(bytes) = &self.field { bytes.len() } else { 0 };
         self.keys.bytes().saturating_add(constant)
     }

@@ -104,6 +104,9 @@ pub enum LiteralErrorKind {
     /// More than [`MAX_NESTING`] levels of brackets.
     #[error("more than {MAX_NESTING} levels of brackets: flatten the value")]
     TooDeep,
+    /// The literal has so many items that the store can't keep it.
+    #[error("the literal is too large: the limit is 64 KiB for a key, and 1.5 MiB for a value")]
+    TooLarge,
 }
 
 impl LiteralErrorKind {

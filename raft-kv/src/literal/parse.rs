@@ -16,6 +16,7 @@
 use super::cursor::{Cursor, is_word};
 use super::error::{LiteralErrorKind, Result, excerpt};
 use super::{Literal, MAX_NESTING, number, string};
+use crate::store::VALUE_BYTES_MAX;
 
 /// Parses all of `text` as one literal.
 pub(super) fn whole(text: &str) -> Result<Literal> {
@@ -87,6 +88,8 @@ struct LiteralParser<'a> {
     /// The highest number of nested tuples, lists, sets and dicts so far. A tuple without brackets adds a level around
     /// them all.
     deepest: usize,
+    /// A lower bound of the encoded size of the values so far, without the content of strings.
+    encoded_bytes: usize,
 }
 
 impl<'a> LiteralParser<'a> {
@@ -97,7 +100,7 @@ impl<'a> LiteralParser<'a> {
         if cursor.peek().is_none() {
             return Err(cursor.error(LiteralErrorKind::Empty));
         }
-        Ok(LiteralParser { cursor, scope, depth: 0, deepest: 0 })
+        Ok(LiteralParser { cursor, scope, depth: 0, deepest: 0, encoded_bytes: 0 })
     }
 
     /// Parses any value: one with an optional sign, or a complex number such as `1+2j`. Also skips the blanks after the
@@ -174,8 +177,10 @@ impl<'a> LiteralParser<'a> {
             Some('[') => self.list().map(ParsedValue::other),
             Some('{') => self.braces().map(ParsedValue::other),
             // A point begins either `...` or a number such as `.5`.
-            Some('.') if self.cursor.eat("...") => Ok(ParsedValue::other(Literal::Ellipsis)),
+            Some('.') if self.cursor.eat("...") => self.constant(Literal::Ellipsis).map(ParsedValue::other),
             Some('.' | '0'..='9') => {
+                // A tag, a length and one byte.
+                self.count_bytes(3)?;
                 Ok(ParsedValue { value: number::unsigned(&mut self.cursor)?, notation: Notation::Number })
             }
             Some('\'' | '"') => self.strings().map(ParsedValue::other),
@@ -269,6 +274,8 @@ impl<'a> LiteralParser<'a> {
 
     /// Parses adjacent strings, and joins them as Python does: `'a' 'b'` is `'ab'`.
     fn strings(&mut self) -> Result<Literal> {
+        // A tag and a length.
+        self.count_bytes(2)?;
         let mut joined = string::quoted(&mut self.cursor)?;
         loop {
             self.skip_after_value()?;
@@ -298,13 +305,18 @@ impl<'a> LiteralParser<'a> {
                 LiteralErrorKind::FString
             }
             (prefix, Some('\'' | '"')) => LiteralErrorKind::StringPrefix { prefix: excerpt(prefix) },
-            ("None", _) => return Ok(Literal::None),
-            ("True", _) => return Ok(Literal::Bool(true)),
-            ("False", _) => return Ok(Literal::Bool(false)),
+            ("None", _) => return self.constant(Literal::None),
+            ("True", _) => return self.constant(Literal::Bool(true)),
+            ("False", _) => return self.constant(Literal::Bool(false)),
             ("set", _) => return self.empty_set(at),
             (name, _) => LiteralErrorKind::Name { name: excerpt(name) },
         };
         Err(kind.at(at))
+    }
+
+    /// Counts a value whose encoding is only a tag.
+    fn constant(&mut self, value: Literal) -> Result<Literal> {
+        self.count_bytes(1).map(|()| value)
     }
 
     /// Parses the `()` after the word `set`, which is at position `at`.
@@ -349,6 +361,17 @@ impl<'a> LiteralParser<'a> {
             return Err(LiteralErrorKind::TooDeep.at(at));
         }
         self.deepest = self.deepest.max(self.depth);
+        // A tag and a count.
+        self.count_bytes(2)
+    }
+
+    /// Adds to the encoded size, and stops a command's literal once the store can't take it. A parsed item needs many
+    /// times the memory of its text, so a long line must not be parsed to its end.
+    fn count_bytes(&mut self, bytes: usize) -> Result<()> {
+        self.encoded_bytes += bytes;
+        if self.scope == Scope::Prefix && self.encoded_bytes > VALUE_BYTES_MAX {
+            return Err(self.cursor.error(LiteralErrorKind::TooLarge));
+        }
         Ok(())
     }
 

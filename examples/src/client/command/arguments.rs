@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_kv::literal::{Literal, LiteralErrorKind};
-use raft_kv::store::LeaseId;
+use raft_kv::store::{LeaseId, VALUE_BYTES_MAX};
 
 use super::UsageError;
 use crate::common::values::{CURLY_QUOTES, time};
@@ -87,8 +87,13 @@ impl<'a> Arguments<'a> {
         }
         let (literal, after) = Literal::parse_prefix(self.rest).map_err(|cause| match cause.kind {
             LiteralErrorKind::Found { found, .. } if CURLY_QUOTES.contains(&found) => curly_quotes(),
+            LiteralErrorKind::TooLarge => too_large(),
             _ => UsageError::Literal { cause, usage: self.usage },
         })?;
+        // The request would exceed a limit of the connection, which is of no use to the user.
+        if literal.encode().len() > LITERAL_BYTES_MAX {
+            return Err(too_large());
+        }
         self.rest = after.trim_start();
         Ok(literal)
     }
@@ -212,6 +217,13 @@ fn curly_quotes() -> UsageError {
         "curly quotes don't quote anything: replace them with ' or \". To keep them, put ' around them".into(),
     )
 }
+
+fn too_large() -> UsageError {
+    UsageError::Syntax(LiteralErrorKind::TooLarge.to_string())
+}
+
+/// The largest literal follows `encoded`. It wraps a whole value in another tag and length.
+const LITERAL_BYTES_MAX: usize = VALUE_BYTES_MAX + 4;
 
 /// An error repeats only this much of a word, which may be as long as a whole file.
 const WORD_CHARS_MAX: usize = 60;

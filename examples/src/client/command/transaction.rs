@@ -10,44 +10,59 @@
 //! ```
 
 use raft_kv::literal::Literal;
-use raft_kv::store::{Comparison, Condition, Field, KvQuery, Operation, TRANSACTION_OPERATIONS_MAX, Value};
+use raft_kv::store::{
+    Comparison, Condition, Field, KvQuery, Operation, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, Value,
+};
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError, keys};
 
 pub(super) const USAGE: &str = "txn [if <conditions> then] <commands> [else <commands>], for example: txn if 'a' == 1 then put 'a' 2; del 'b' else get 'a'";
 
+/// The rest of a transaction's limits. Parsing stops at the first item that exceeds them, so that a long line needs
+/// little memory.
+struct Room {
+    operations: usize,
+    bytes: usize,
+}
+
 pub(super) fn transaction(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
+    let mut room = Room { operations: TRANSACTION_OPERATIONS_MAX, bytes: TRANSACTION_BYTES_MAX };
     let mut conditions = Vec::new();
     if arguments.eat("if") {
-        conditions = separated(arguments, "and", condition, usize::MAX)?;
+        while conditions.is_empty() || arguments.eat("and") {
+            let condition = condition(arguments)?;
+            room.take(0, condition.bytes())?;
+            conditions.push(condition);
+        }
         if !arguments.eat("then") {
             return Err(arguments.error_with("expected `and` or `then` after a condition"));
         }
     }
-    let then = separated(arguments, ";", operation, TRANSACTION_OPERATIONS_MAX)?;
+    let then = operations(arguments, &mut room)?;
     let has_else = !conditions.is_empty() && arguments.eat("else");
-    let room = TRANSACTION_OPERATIONS_MAX - then.len();
-    let otherwise = if has_else { separated(arguments, ";", operation, room)? } else { Vec::new() };
+    let otherwise = if has_else { operations(arguments, &mut room)? } else { Vec::new() };
     Ok(ClientCommand::Transaction { conditions, then, otherwise })
 }
 
-/// Reads one or more items. Stops at the first one that exceeds `room`, so that a long line needs little memory.
-fn separated<T>(
-    arguments: &mut Arguments<'_>,
-    separator: &str,
-    item: fn(&mut Arguments<'_>) -> Result<T, UsageError>,
-    room: usize,
-) -> Result<Vec<T>, UsageError> {
-    let mut items = Vec::new();
-    while items.is_empty() || arguments.eat(separator) {
-        if items.len() == room {
-            let problem = format!("the transaction has too many operations: the limit is {TRANSACTION_OPERATIONS_MAX}");
-            return Err(UsageError::Syntax(problem));
-        }
-        items.push(item(arguments)?);
+impl Room {
+    fn take(&mut self, operations: usize, bytes: usize) -> Result<(), UsageError> {
+        let too_many = || format!("the transaction has too many operations: the limit is {TRANSACTION_OPERATIONS_MAX}");
+        let too_large = || format!("the transaction is too large: the limit is {} MiB", TRANSACTION_BYTES_MAX >> 20);
+        self.operations = self.operations.checked_sub(operations).ok_or_else(too_many).map_err(UsageError::Syntax)?;
+        self.bytes = self.bytes.checked_sub(bytes).ok_or_else(too_large).map_err(UsageError::Syntax)?;
+        Ok(())
     }
-    Ok(items)
+}
+
+fn operations(arguments: &mut Arguments<'_>, room: &mut Room) -> Result<Vec<Operation>, UsageError> {
+    let mut operations = Vec::new();
+    while operations.is_empty() || arguments.eat(";") {
+        let operation = operation(arguments)?;
+        room.take(1, operation.bytes())?;
+        operations.push(operation);
+    }
+    Ok(operations)
 }
 
 fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
