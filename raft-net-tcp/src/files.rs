@@ -84,19 +84,42 @@ impl BlockFiles {
         }
     }
 
+    /// Makes the checks of [`open`](OpenStorage::open) that take no lock and change nothing, so a server may be
+    /// running.
+    pub(crate) fn check_start(&self, context: &StorageContext) -> Result<(), Cause> {
+        self.check_creation(context)?;
+        Ok(self.check_genesis(context)?)
+    }
+
+    /// Fails if this server would create a group that it must not create.
+    fn check_creation(&self, context: &StorageContext) -> Result<(), Cause> {
+        // A deleted group may only be joined. Creating it again could start a second cluster beside the one with the
+        // data (fault M12). A `Host` checks that itself, but a server without one has no list of the deleted groups.
+        let is_new = || Inspection::genesis_of(&self.group_dir()).is_none();
+        if may_create(context) && HostDirectory::was_deleted(&self.dir, self.group) && is_new() {
+            return Err(GroupError::Deleted { group: self.group }.into());
+        }
+        // This server has no files yet, and is not among the initial members. The replica would refuse that too, but
+        // only after the files are created.
+        if may_create(context) && !context.configuration.is_member(context.id) && !self.group_dir().exists() {
+            return Err(raft_core::error::StartError::NoMember { id: context.id }.into());
+        }
+        Ok(())
+    }
+
+    fn check_genesis(&self, context: &StorageContext) -> Result<(), OpenError> {
+        Inspection::check_genesis(&self.group_dir(), &genesis(context))
+    }
+
     fn group_dir(&self) -> PathBuf {
         HostDirectory::group_dir(&self.dir, self.group)
     }
 
     /// Locks the directory of the group, and opens its log, or creates an empty one.
     fn open_log(&self, context: &StorageContext) -> Result<BlockLog<FileDisk>, OpenError> {
-        let dir = self.group_dir();
-        let place = dir.display().to_string();
-        // The directory has the log of another group. Opening it would fail too, but only after temporary files are
-        // deleted, or an interrupted reset is repeated.
-        if let Some(found) = Inspection::genesis_of(&dir).filter(|found| found.group != self.group) {
-            return Err(OpenError::OtherGroup { place, found: found.group, expected: self.group });
-        }
+        // Opening the log of another cluster or group would fail too, but only after temporary files are deleted, or an
+        // interrupted reset is repeated.
+        self.check_genesis(context)?;
 
         let waker = context.waker.clone();
         let disk = self.host_directory()?.disk(self.group, move || waker.wake_by_ref()).map_err(OpenError::Disk)?;
@@ -105,6 +128,7 @@ impl BlockFiles {
         // repeat it. This is checked while the directory is locked: another process may have been resetting it until
         // now.
         if repair::is_reset_pending(&disk) {
+            let place = self.group_dir().display().to_string();
             return Err(StorageError::Damaged { place, what: "a reset was interrupted".into() }.into());
         }
         BlockLog::open_or_create(disk, genesis(context), context.incarnation, self.log)
@@ -171,19 +195,7 @@ impl OpenStorage for BlockFiles {
 
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
         self.group = context.group;
-
-        // A deleted group may only be joined. Creating it again could start a second cluster beside the one with the
-        // data (fault M12). A `Host` checks that itself, but a server without one has no list of the deleted groups.
-        let is_new = || Inspection::genesis_of(&self.group_dir()).is_none();
-        if may_create(context) && HostDirectory::was_deleted(&self.dir, self.group) && is_new() {
-            return Err(GroupError::Deleted { group: self.group }.into());
-        }
-        // This server has no files yet, and is not among the initial members. The replica would refuse that too, but
-        // only after the files are created.
-        if may_create(context) && !context.configuration.is_member(context.id) && !self.group_dir().exists() {
-            return Err(raft_core::error::StartError::NoMember { id: context.id }.into());
-        }
-
+        self.check_creation(context)?;
         self.scrub = None;
         let log = self.open_log(context).map_err(cause)?;
         self.describe(&log);

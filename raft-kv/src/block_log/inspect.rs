@@ -141,6 +141,17 @@ impl Inspection {
         Some(Self::checkpoint_of(dir)?.genesis)
     }
 
+    /// Fails if the directory has the log of another cluster or group. Like [`genesis_of`](Self::genesis_of), this
+    /// takes no lock.
+    pub fn check_genesis(dir: &Path, expected: &Genesis) -> Result<(), OpenError> {
+        match Self::genesis_of(dir) {
+            Some(found) if !found.has_same_chain(expected) => {
+                Err(OpenError::other_genesis(dir.display().to_string(), &found, expected))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Like [`genesis_of`](Self::genesis_of), for the id of the disk.
     #[must_use]
     pub fn incarnation_of(dir: &Path) -> Option<Incarnation> {

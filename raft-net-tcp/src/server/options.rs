@@ -146,7 +146,7 @@ impl TcpOptions {
 
     /// Returns whether a further port on this address depends on passwords: other machines can reach it, and it asks
     /// for no certificate. Fails if it has no TLS either, because even passwords cannot protect it then.
-    pub(super) fn port_needs_password(&self, address: SocketAddr) -> Result<bool, TcpError> {
+    pub fn port_needs_password(&self, address: SocketAddr) -> Result<bool, TcpError> {
         if !self.needs_protection(address) {
             Ok(false)
         } else if self.ports_use_tls() {
