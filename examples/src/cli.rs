@@ -17,8 +17,11 @@ use crate::server::{self, ServerArgs};
 
 pub(crate) mod environment;
 mod etcd_options;
+pub(crate) mod origins;
 mod secrets;
 mod settings;
+
+use origins::Origins;
 
 /// An executable of this crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +54,7 @@ impl Program {
             Some(first) if first == watchdog::ARGUMENT => watchdog::main(std::env::args().skip(2)),
             Some(first) if first == watchdog::LAUNCH => watchdog::launch(std::env::args().skip(2)),
             Some(first) if first == processes::SERVE => processes::serve(std::env::args().skip(2)),
-            _ => self.run_subcommand().unwrap_or_else(|error| explain(secrets::without_private_key(error)).exit()),
+            _ => self.run_subcommand().unwrap_or_else(|error| error.exit()),
         };
         exit_code(code)
     }
@@ -59,19 +62,21 @@ impl Program {
     fn run_subcommand(self) -> Result<ExitCode, clap::Error> {
         let mut arguments: Vec<OsString> = vec![self.name().into()];
         arguments.extend(std::env::args_os().skip(1));
-        let mut root = self.command();
+        let root = self.command();
         shell::move_options_forward(&root, &mut arguments);
-        root = settings::resolve(root, &arguments)?;
-        let matches = root.clone().try_get_matches_from(arguments)?;
+        let (root, origins) = settings::resolve(root, &arguments).map_err(secrets::without_private_key)?;
+        let matches = root.clone().try_get_matches_from(arguments).map_err(|error| for_user(error, &origins))?;
         let (path, matches) = innermost(&matches);
         let typed = self.typed(&path);
         Ok(match path.as_str() {
             "demo" => finish(&typed, demo::run(&parsed(matches)?)),
-            "server" if matches.get_flag("print_config") => settings::print(&root, matches),
-            "server" => server::main(&parsed(matches)?),
+            "server" if matches.get_flag("print_config") && !matches.get_flag("check_config") => {
+                settings::print(&root, matches)
+            }
+            "server" => server::main(&parsed(matches)?, &origins),
             "server certs" => finish(&typed, certs::run(&parsed(matches)?)),
-            "client" => client::main(&typed, &parsed(matches)?),
-            "client bench" => bench::main(&parsed(matches)?),
+            "client" => client::main(&typed, &parsed(matches)?, &origins),
+            "client bench" => bench::main(&parsed(matches)?, &origins),
             "chain" => chain::main(&parsed(matches)?),
             "completions" => print_completions(root, &parsed(matches)?),
             _ => return Err(clap::Error::new(ErrorKind::MissingSubcommand)),
@@ -122,6 +127,14 @@ fn innermost(root: &ArgMatches) -> (String, &ArgMatches) {
 
 fn parsed<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, clap::Error> {
     A::from_arg_matches(matches)
+}
+
+/// Removes secrets from an error of the parser, and adds advice and the origin of the wrong value.
+fn for_user(error: clap::Error, origins: &Origins) -> clap::Error {
+    // The later steps replace the error, and with it the name of its option.
+    let note = origins.note_for(&error);
+    let error = secrets::without_private_key(origins::with_visible_value(error));
+    origins::with_note(explain(error), &note)
 }
 
 /// Explains `raftkv get 1`, `raftkv --servers 5`, `server 1 certs`, `server 1 5` and the options of etcd. Keeps

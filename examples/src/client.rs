@@ -9,17 +9,20 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::{ClientOptions, GroupId};
 use tokio::runtime::Runtime;
 
+use crate::cli::origins::Origins;
 use crate::common::lines::Line;
 use crate::common::options::{SharedArgs, TlsArgs};
 use crate::common::terminal::{
     CommandInput, is_output_incomplete, print_bytes, print_client_log, print_error, print_line,
 };
 use crate::common::values::time;
+use cluster_name::{check_init, with_name_hint};
 use command::{ClientCommand, UsageError};
 use execute::{CommandOutput, CommandSource, Console, Exit, RawOutput, execute_in};
 use login::UserArgs;
 
 pub mod bench;
+mod cluster_name;
 pub mod command;
 pub mod execute;
 pub mod load_generator;
@@ -116,17 +119,17 @@ fixLink <port>              restore a link that the same server cut
 print blockchain            show that server's blocks";
 
 /// Runs a client. Exits with the code of the first command that failed. `program` is its name in messages.
-pub fn main(program: &str, args: &ClientArgs) -> ExitCode {
-    match run(program, args) {
+pub(crate) fn main(program: &str, args: &ClientArgs, origins: &Origins) -> ExitCode {
+    match run(program, args, origins) {
         Ok(exit) => exit.into(),
         Err(error) => {
-            print_error(&format!("{program}: {error}"));
+            print_error(&format!("{program}: {}", origins.annotate(&error)));
             Exit::Usage.into()
         }
     }
 }
 
-fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
+fn run(program: &str, args: &ClientArgs, origins: &Origins) -> Result<Exit, String> {
     let (id, words) = shell::split_id(&args.words)?;
     if args.raw && words.is_empty() {
         return Err("--raw needs a command in the arguments, as in: --raw get key".into());
@@ -147,13 +150,14 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
         if let (Exit::Failed, Some(hint)) = (output.exit, login.hint()) {
             output = output.with_hint(hint);
         }
+        let output = with_name_hint(output, &args.shared.cluster, origins);
         print_output(args, &output);
         return Ok(output.exit);
     }
     if !words.is_empty() {
         let line = Line { number: None, bytes: words.join(" ".as_ref()).into_encoded_bytes() };
         let parsed = if args.raw { raw::parse(words, std::io::stdin()) } else { shell::parse(program, words) };
-        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, &line, parsed);
+        let exit = run_line(args, origins, &runtime, &mut client, CommandSource::Arguments, &line, parsed);
         return Ok(exit.unwrap_or(Exit::Ok));
     }
     let prompt = id.map_or_else(|| "client> ".into(), |id| format!("client {id}> "));
@@ -161,7 +165,7 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
     let mut first_failure = Exit::Ok;
     while let Some(line) = input.next_line()? {
         let parsed = ClientCommand::parse_line(&line);
-        let Some(exit) = run_line(args, &runtime, &mut client, input.source(), &line, parsed) else { break };
+        let Some(exit) = run_line(args, origins, &runtime, &mut client, input.source(), &line, parsed) else { break };
         let exit = if is_output_incomplete() { Exit::Failed } else { exit };
         if exit != Exit::Ok && !input.is_terminal() {
             first_failure = if first_failure == Exit::Ok { exit } else { first_failure };
@@ -177,6 +181,7 @@ fn run(program: &str, args: &ClientArgs) -> Result<Exit, String> {
 /// script, which may have writes (fault C7).
 fn run_line(
     args: &ClientArgs,
+    origins: &Origins,
     runtime: &Runtime,
     client: &mut KvClient,
     source: CommandSource,
@@ -184,6 +189,14 @@ fn run_line(
     parsed: Result<Option<ClientCommand>, UsageError>,
 ) -> Option<Exit> {
     let console = Console { source, format: args.format(), timeout: args.timeout };
+    let parsed = match parsed {
+        Ok(Some(ClientCommand::Init))
+            if let Err(error) = runtime.block_on(check_init(client, &args.shared.cluster)) =>
+        {
+            Err(UsageError::Syntax(origins.annotate(&error)))
+        }
+        parsed => parsed,
+    };
     let output = match parsed {
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
@@ -199,7 +212,7 @@ fn run_line(
         Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(&line.bytes), &error),
     };
-    let output = output.located(line);
+    let output = with_name_hint(output.located(line), &args.shared.cluster, origins);
     print_output(args, &output);
     Some(if args.raw && output.raw == RawOutput::Missing { Exit::Missing } else { output.exit })
 }

@@ -1,6 +1,7 @@
 //! Code that several subcommands use.
 
 pub mod block_text;
+pub(crate) mod cluster_name;
 pub(crate) mod escape;
 pub(crate) mod http_server;
 pub mod lines;

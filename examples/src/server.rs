@@ -16,13 +16,14 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{Instrument as _, error, info, info_span, warn};
 
-use crate::cli::environment::ignored_variables;
+use crate::cli::origins::Origins;
 use crate::common::system;
 use crate::common::terminal::print_line;
 
 mod advice;
 mod args;
 pub mod certs;
+mod checks;
 mod client_ports;
 mod commands;
 mod etcd_volume;
@@ -32,10 +33,9 @@ mod memory;
 pub mod monitoring;
 mod restore;
 
-use advice::{explain, explain_tcp, long_list_hint, loopback_url_hint, option_hints, with_user};
+use advice::{explain, long_list_hint, option_hints, with_user};
 pub(crate) use args::DELAY_MS_MAX;
 pub use args::ServerArgs;
-use library_options::options;
 
 const ADD_OTHERS: &str = "Then start the other servers with --join and empty directories, and add them in a client";
 
@@ -55,28 +55,23 @@ impl Server {
 }
 
 /// Runs a server until it receives SIGINT, SIGTERM or the command `exit`, or fails.
-pub fn main(args: &ServerArgs) -> ExitCode {
-    let _flush_at_the_end = logging::start(args.log);
+pub(crate) fn main(args: &ServerArgs, origins: &Origins) -> ExitCode {
+    let _flush_at_the_end = logging::start(args.log, args.log_level);
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            info_span!("server", message = args.id).in_scope(|| error!("{}", with_user(error)));
+            info_span!("server", message = args.id).in_scope(|| error!("{}", origins.annotate(&with_user(error))));
             ExitCode::FAILURE
         }
     }
 }
 
 fn run(args: &ServerArgs) -> Result<(), String> {
-    if args.lease_drift_ms.is_some_and(|drift| u64::from(drift) > args.election_timeout_ms) {
-        return Err("--lease-drift-ms must not exceed --election-timeout-ms".into());
-    }
-    let options = options(args)?;
-    if args.restore.is_none() {
-        etcd_volume::check(&args.data_dir, &options.files.dir)?;
-    }
-    options.tcp.listen_address(&options.raft).map_err(|error| explain_tcp(&error))?;
-    if let Some(address) = args.http {
-        options.tcp.check_exposure(address).map_err(|error| explain_tcp(&error))?;
+    let options = checks::checked_options(args)?;
+    if args.check_config {
+        checks::warnings(args, &options).for_each(|warning| warn!("{warning}"));
+        print_line(&format!("the configuration of server {} is valid", args.id));
+        return Ok(());
     }
     crate::runtime()?.block_on(async {
         tokio::spawn(reload_on_hangup(options.tcp.clone()));
@@ -104,12 +99,10 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
     let span = info_span!("server", message = args.id);
-    span.in_scope(|| info!("starting raftkv {}", env!("CARGO_PKG_VERSION")));
-    let hints = loopback_url_hint(args, &options).into_iter().chain(args.quota_mib.and_then(memory::quota_hint));
-    // The servers of a demo take no options from the environment.
-    let variables = if args.is_in_demo { Vec::new() } else { ignored_variables() };
-    span.in_scope(|| hints.chain(variables).for_each(|hint| warn!("{hint}")));
     let cluster = args.shared.cluster.clone();
+    // Servers only exchange a hash of the name, so their logs are the place to compare it.
+    span.in_scope(|| info!("starting raftkv {} for the cluster {cluster:?}", env!("CARGO_PKG_VERSION")));
+    span.in_scope(|| checks::warnings(args, &options).for_each(|warning| warn!("{warning}")));
     let tls = options.tcp.tls.clone();
     let recorded = (args.http.is_some() || args.etcd_port.is_some()).then(monitoring::record_metrics).transpose()?;
     // Records the expiry for the first scrape. An error is logged by the next check of the files.

@@ -47,6 +47,7 @@ const SERVER: &[(&[&str], &str)] = &[
     ),
     (&["force-new-cluster"], "use --force-new-cluster"),
     (&["logger", "log-format"], "use --log"),
+    (&["log-level"], "use --log-level"),
     (&["log-outputs"], "the log always goes to standard error"),
 ];
 
@@ -73,7 +74,6 @@ const SERVER_PREFIXES: &[&str] = &[
     "grpc-keepalive-",
     "host-whitelist",
     "initial-election-",
-    "log-level",
     "log-package-levels",
     "log-rotation-",
     "max-concurrent-streams",

@@ -3,13 +3,12 @@
 //! The option `--data-dir` is also the environment variable `RAFT_DATA_DIR`, and `data-dir` in the TOML file of `--config`.
 
 use std::any::TypeId;
-use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser};
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _};
 use raft_net_tcp::internals::check_tls_path;
@@ -17,6 +16,7 @@ use toml::Value;
 use toml::de::{DeTable, DeValue};
 
 use super::environment::is_from_kubernetes;
+use super::origins::{FilePlaces, Origins};
 use super::{etcd_options, innermost};
 use crate::common::terminal::print_line;
 use crate::common::values;
@@ -52,28 +52,38 @@ pub(super) fn with_value_parsers(command: Command) -> Command {
 }
 
 /// Prepares the commands for these arguments: reads the file that they name, and drops the peers that they replace.
-pub(super) fn resolve(mut root: Command, arguments: &[OsString]) -> Result<Command, clap::Error> {
+/// Also returns the origins of the selected subcommand's options.
+pub(super) fn resolve(mut root: Command, arguments: &[OsString]) -> Result<(Command, Origins), clap::Error> {
     // The id of a server may still be missing, because it is in the file.
-    let Ok(found) = root.clone().ignore_errors(true).try_get_matches_from(arguments) else { return Ok(root) };
+    let Ok(found) = root.clone().ignore_errors(true).try_get_matches_from(arguments) else {
+        return Ok((root, Origins::default()));
+    };
     let (path, found) = innermost(&found);
-    if matches!(path.as_str(), "server" | "client")
-        && let Some(command) = root.find_subcommand_mut(&path)
+    let has_variables = matches!(path.as_str(), "server" | "client" | "client bench");
+    let command = match path.split(' ').try_fold(&mut root, Command::find_subcommand_mut) {
+        Some(command) if has_variables => command,
+        _ => return Ok((root, Origins::default())),
+    };
+    let mut places = FilePlaces::new();
+    if path != "client bench"
         && let Some(file) = found.get_one::<PathBuf>("config")
     {
-        let invalid = |error| clap::Error::raw(ErrorKind::InvalidValue, format!("{}: {error}\n", file.display()));
-        *command = with_file(command.clone(), file).map_err(invalid)?;
+        let invalid = |message| clap::Error::raw(ErrorKind::InvalidValue, format!("{message}\n"));
+        let source = std::fs::read_to_string(file).map_err(|error| {
+            let origins = Origins::new(command, arguments, found, &places);
+            invalid(origins.annotate(&format!("--config {}: {error}", file.display())))
+        })?;
+        (*command, places) = with_file(command.clone(), file, &source).map_err(invalid)?;
         // The key of the server does not fit a client's own certificate.
         if path == "client" && found.contains_id("tls") {
             *command = command.clone().mut_arg("tls_key", |key| key.default_value(None));
         }
     }
-    if matches!(path.as_str(), "server" | "client" | "client bench")
-        && names_local_cluster(found)
-        && let Some(command) = path.split(' ').try_fold(&mut root, Command::find_subcommand_mut)
-    {
+    if names_local_cluster(found) {
         *command = command.clone().mut_arg("peers", |peers| peers.env(None).default_value(None));
     }
-    Ok(root)
+    let origins = Origins::new(command, arguments, found, &places);
+    Ok((root, origins))
 }
 
 /// Prints the options of a server, for `--print-config`.
@@ -88,9 +98,12 @@ impl TypedValueParser for TlsPathParser {
     type Value = PathBuf;
 
     fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<PathBuf, clap::Error> {
-        let option = arg.and_then(Arg::get_long).unwrap_or_default();
-        check_tls_path(value.as_ref())
-            .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("--{option}: {error}\n")))?;
+        if let Err(cause) = check_tls_path(value.as_ref()) {
+            let option = format!("--{}", arg.and_then(Arg::get_long).unwrap_or_default());
+            let mut error = clap::Error::raw(ErrorKind::ValueValidation, format!("{option}: {cause}\n"));
+            error.insert(ContextKind::InvalidArg, ContextValue::String(option));
+            return Err(error);
+        }
         PathBufValueParser::new().try_map(values::path).parse_ref(command, arg, value)
     }
 }
@@ -113,50 +126,59 @@ fn names_local_cluster(matches: &ArgMatches) -> bool {
 }
 
 /// Settings from a file become the defaults of the options. A client skips those that only a server has.
-fn with_file(mut command: Command, file: &Path) -> Result<Command, String> {
-    let source = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
+fn with_file(mut command: Command, file: &Path, source: &str) -> Result<(Command, FilePlaces), String> {
+    let file = file.display();
+    // An error doesn't quote its line, which may contain a key.
+    let syntax_error = |error: toml::de::Error| match error.span() {
+        Some(span) => format!("{file}: line {}: {}", line_at(source, span.start), error.message()),
+        None => format!("{file}: {}", error.message()),
+    };
     // Unlike a `Table`, this takes a server id from 2⁶³ up.
-    let settings = DeTable::parse(&source).map_err(|error| syntax_error(&source, &error))?.into_inner();
+    let settings = DeTable::parse(source).map_err(syntax_error)?.into_inner();
     let server = ServerArgs::command();
-    let mut ids = BTreeSet::new();
+    let mut places = FilePlaces::new();
     for (name, value) in settings {
+        let line = line_at(source, name.span().start);
+        let located = |error: String| format!("{file}: line {line}: {error}");
         let id = name.get_ref().replace('-', "_");
-        if !ids.insert(id.clone()) {
-            return Err(format!("{name} is set twice, in different spellings"));
+        if places.contains_key(&id) {
+            return Err(located(format!("{name} is set twice, in different spellings")));
         }
-        let has_option = |command: &Command| command.get_arguments().any(|arg| arg.get_id() == id.as_str());
-        if !has_option(&server) {
+        places.insert(id.clone(), format!("line {line} of {file}"));
+        let Some(option) = server.get_arguments().find(|arg| arg.get_id() == id.as_str()) else {
             let unknown = || format!("there is no option {name}: `raftkv server --help` lists them");
-            return Err(etcd_options::of_server(&id.replace('_', "-")).unwrap_or_else(unknown));
-        }
-        if !has_option(&command) {
+            return Err(located(etcd_options::of_server(&id.replace('_', "-")).unwrap_or_else(unknown)));
+        };
+        if command.get_arguments().all(|arg| arg.get_id() != id.as_str()) {
             continue;
         }
-        let is_list = |arg: &Arg| arg.get_id() == id.as_str() && matches!(arg.get_action(), ArgAction::Append);
-        let values = match value.into_inner() {
-            DeValue::Table(_) => return Err(format!("the file has no sections: remove [{name}]")),
-            // TOML would turn 1.10 into 1.1.
-            DeValue::Float(_) => return Err(format!("{name} needs a whole number, or text in quotes")),
-            DeValue::Array(values) if values.is_empty() => return Err(format!("the list for {name} is empty")),
-            DeValue::Array(values) if values.len() > 1 && !server.get_arguments().any(is_list) => {
-                return Err(format!("{name} takes one value, not a list"));
-            }
-            DeValue::Array(values) => values.iter().map(|value| text(value.get_ref())).collect(),
-            value => vec![text(&value)],
-        };
+        let values = texts(option, name.get_ref(), value.into_inner()).map_err(located)?;
         command = command.mut_arg(id, |arg| {
             // The help would show a key that stands in place of its path.
             let is_hidden = is_for_tls(&arg);
             arg.required(false).default_values(values).hide_default_value(is_hidden)
         });
     }
-    Ok(command)
+    Ok((command, places))
 }
 
-/// Describes an error in a file without quoting its line, which may contain a key.
-fn syntax_error(source: &str, error: &toml::de::Error) -> String {
-    let Some(before) = error.span().and_then(|span| source.get(..span.start)) else { return error.message().into() };
-    format!("line {}: {}", before.split('\n').count(), error.message())
+/// Returns the number of the line that has the byte at `offset`, from 1.
+fn line_at(source: &str, offset: usize) -> usize {
+    source.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
+}
+
+/// Returns the values for an option from the setting `name`.
+fn texts(option: &Arg, name: &str, value: DeValue<'_>) -> Result<Vec<String>, String> {
+    let is_list = matches!(option.get_action(), ArgAction::Append);
+    match value {
+        DeValue::Table(_) => Err(format!("the file has no sections: remove [{name}]")),
+        // TOML would turn 1.10 into 1.1.
+        DeValue::Float(_) => Err(format!("{name} needs a whole number, or text in quotes")),
+        DeValue::Array(values) if values.is_empty() => Err(format!("the list for {name} is empty")),
+        DeValue::Array(values) if values.len() > 1 && !is_list => Err(format!("{name} takes one value, not a list")),
+        DeValue::Array(values) => Ok(values.iter().map(|value| text(value.get_ref())).collect()),
+        value => Ok(vec![text(&value)]),
+    }
 }
 
 /// Returns a value as it would be typed on the command line.
@@ -175,7 +197,7 @@ fn text(value: &DeValue<'_>) -> String {
 /// One line per option, which can be used in a file.
 fn describe(command: &Command, matches: &ArgMatches) -> Vec<String> {
     let defaults = ServerArgs::command();
-    let own = |id: &str| matches!(id, "config" | "print_config");
+    let own = |id: &str| matches!(id, "config" | "print_config" | "check_config");
     let line = |arg: &Arg| {
         let id = arg.get_id().as_str();
         let values = matches.get_raw(id)?.map(|value| value.to_string_lossy().into_owned()).collect::<Vec<_>>();

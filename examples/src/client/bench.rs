@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::ClientOptions;
 
+use crate::cli::origins::Origins;
 use crate::client::execute::Exit;
 use crate::client::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarget};
 use crate::client::login::UserArgs;
@@ -90,9 +91,9 @@ impl LoadTarget for BenchClient {
 }
 
 /// Exits with code 1 if any request failed.
-pub fn main(args: &BenchArgs) -> ExitCode {
+pub(crate) fn main(args: &BenchArgs, origins: &Origins) -> ExitCode {
     let exit = run(args).unwrap_or_else(|error| {
-        print_error(&format!("client bench: {error}"));
+        print_error(&format!("client bench: {}", origins.annotate(&error.to_string())));
         match &error {
             LoadError::Request(error) => error.into(),
             LoadError::Setup(_) => Exit::Usage,

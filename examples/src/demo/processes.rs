@@ -18,6 +18,7 @@ use raft_core::NodeId;
 use raft_kv::internals::inspect::Inspection;
 use raft_net_tcp::internals::port_of;
 
+use crate::cli::origins::Origins;
 use crate::common::options::SharedArgs;
 use crate::common::system;
 use crate::server::{self, ServerArgs};
@@ -64,7 +65,7 @@ pub fn serve(arguments: impl Iterator<Item = String>) -> ExitCode {
     // A paused server would not notice the end of its input.
     system::resume_without_parent();
     let args = ServerArgs::parse_from(std::iter::once("server".into()).chain(arguments));
-    server::main(&ServerArgs { is_in_demo: true, ..args })
+    server::main(&ServerArgs { is_in_demo: true, ..args }, &Origins::default())
 }
 
 /// The servers would keep the members in their files, and the demo would show others.

@@ -80,19 +80,16 @@ pub(super) fn loopback_url_hint(args: &ServerArgs, options: &Options) -> Option<
 /// Adds the names of the options that help.
 pub(super) fn explain(args: &ServerArgs, error: &ServerError) -> String {
     match error {
-        // `run` has checked the other ports.
-        ServerError::Transport(cause) if matches!(cause.downcast_ref(), Some(TcpError::Exposed { .. })) => {
-            format!("{cause} (use --client-tls, or add --insecure)")
-        }
         ServerError::Transport(cause) => cause.downcast_ref().map_or_else(|| cause.to_string(), explain_tcp),
         ServerError::Start(StartError::NoMember { .. }) => no_member(args),
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(StartError::NoMember { .. })) => {
             no_member(args)
         }
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(OpenError::OtherGenesis { .. })) => format!(
-            "{} has the files of a cluster with another name: use the --cluster of its first start, or another --data-dir \
-             for an empty cluster",
-            args.data_dir.display()
+            "{} has the files of a cluster with another name than {:?}: use the --cluster of its first start, or another \
+             --data-dir for an empty cluster",
+            args.data_dir.display(),
+            args.shared.cluster
         ),
         ServerError::ZeroId if args.shared.peers().is_empty() => no_member(args),
         _ => error.to_string(),

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use super::client_ports;
-use super::logging::LogStyle;
+use super::logging::{LogLevel, LogStyle};
 use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
 use crate::common::values::{List, list};
 
@@ -29,6 +29,11 @@ pub struct ServerArgs {
     /// Print each option's value and where it came from, then exit
     #[arg(long, hide_short_help = true)]
     pub(crate) print_config: bool,
+    /// Check that the server can start with these options, then exit
+    ///
+    /// The check opens no port and changes no file, so you can run it while the server is running.
+    #[arg(long, hide_short_help = true)]
+    pub(crate) check_config: bool,
     /// Store this server's files in DIR/server-ID
     #[arg(long, value_name = "DIR", default_value = "./data")]
     pub(crate) data_dir: PathBuf,
@@ -91,6 +96,10 @@ pub struct ServerArgs {
     #[arg(long, value_name = "STYLE", value_enum)]
     #[arg(help_heading = "Monitoring", hide_short_help = true)]
     pub(crate) log: Option<LogStyle>,
+    /// Only log messages of this level or a more severe one
+    #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true, default_value_t = LogLevel::Info)]
+    #[arg(help_heading = "Monitoring", hide_short_help = true)]
+    pub(crate) log_level: LogLevel,
     /// Elect a new leader if the current one has been silent for this long
     ///
     /// Use the same value on all servers. If a disk is too slow for this timeout, the server automatically waits

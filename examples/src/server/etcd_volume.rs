@@ -28,7 +28,7 @@ pub(super) fn check(data_dir: &Path, server_dir: &Path) -> Result<(), String> {
 }
 
 /// Whether the server has no data yet. Damaged files count as data, because the server can repair them.
-fn is_new(server_dir: &Path) -> bool {
+pub(super) fn is_new(server_dir: &Path) -> bool {
     let is_data = |name: &str| DATA_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     match fs::read_dir(server_dir) {
         Ok(entries) => !entries.flatten().any(|entry| is_data(&entry.file_name().to_string_lossy())),

@@ -12,6 +12,7 @@ use raft_net_tcp::{BackupError, Options, Raw};
 use raft_typed::session::{SessionLimits, Sessions};
 
 use super::{ADD_OTHERS, KvStore, ServerArgs, explain};
+use crate::common::cluster_name;
 use crate::common::terminal::print_line;
 use crate::common::values::check_not_pipe;
 
@@ -38,6 +39,8 @@ pub(super) async fn run(
     options.check_restore().map_err(explained)?;
     let restored = match read_etcd_snapshot(path, options.raft.limits.max_state_bytes) {
         Ok(machine) => {
+            // A backup, in contrast, may have to keep the name that its cluster's clients use.
+            cluster_name::check_new(&args.shared.cluster)?;
             let StoreStatus { keys, revision, .. } = machine.status();
             print_line(&format!("the checksum is correct; writing {keys} keys"));
             let imported = options.import(Raw(Sessions::new(machine, SessionLimits::default())), assume_stopped).await;

@@ -15,6 +15,7 @@ mod chaos;
 mod client_ports;
 mod client_threads;
 mod closed_pipes;
+mod cluster_names;
 mod command_line;
 mod commands;
 mod conditions;
@@ -59,6 +60,7 @@ mod routes;
 mod scans;
 mod scripts;
 mod sessions;
+mod settings;
 mod stand_in;
 #[path = "../support/mod.rs"]
 mod support;
