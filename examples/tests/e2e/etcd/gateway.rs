@@ -27,7 +27,7 @@ fn the_gateway_speaks_the_json_of_etcd() {
         (status, message)
     };
     let version = request(&cluster, "GET /version", &json!({})).1.next().unwrap();
-    assert_eq!(version, json!({"etcdserver": "3.6.17", "etcdcluster": "3.6.0"}));
+    assert_eq!(version, json!({"etcdserver": "3.6.17", "etcdcluster": "3.6.0", "storage": "3.6.0"}));
     let (_, status) = post("maintenance/status", json!({}));
     assert_eq!((&status["storageVersion"], &status["downgradeInfo"]), (&json!("3.6.0"), &json!({})));
     assert_eq!(post("lease/grant", json!({"TTL": 600, "ID": "7"})), (200, json!({"ID": "7", "TTL": "600"})));
@@ -58,6 +58,8 @@ fn the_gateway_speaks_the_json_of_etcd() {
     assert_eq!(post("kv/put", json!({"key": "aw==\n", "value": "Zm9v\r\nYg==\r\n"})).0, 200);
     assert_eq!(post("kv/range", json!({"key": "aw=="})).1["kvs"][0]["value"], "Zm9vYg==");
     assert_eq!(post("kv/unknown", json!({})).0, 404);
+    let (_, failed) = post("watch", json!({"create_request": {"key": "?"}}));
+    assert_eq!((&failed["error"]["code"], &failed["error"]["grpc_code"]), (&json!(3), &json!(3)));
 }
 
 #[test]

@@ -101,7 +101,8 @@ fn is_probe(path: &str) -> bool {
 async fn probe(connection: &Connection, uri: &Uri) -> Response<String> {
     let path = uri.path();
     if path == "/version" {
-        return json_response(json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}).to_string());
+        let body = json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION, "storage": CLUSTER_VERSION});
+        return json_response(body.to_string());
     }
     let _guard = if path == "/metrics" { Some(connection.metrics_lock.lock().await) } else { None };
     connection.server.monitor.respond(path, uri.query().unwrap_or_default()).await
@@ -222,7 +223,10 @@ impl JsonOutput {
         let text = error.message();
         let body = if self.is_stream {
             let name = status.canonical_reason();
-            json!({"error": {"grpc_code": code, "http_code": status.as_u16(), "message": text, "http_status": name}})
+            // etcd 3.6 has only `code` and `message`. Clients that were written for 3.5 need the other fields.
+            json!({"error": {
+                "code": code, "message": text, "grpc_code": code, "http_code": status.as_u16(), "http_status": name,
+            }})
         } else {
             json!({"error": text, "code": code, "message": text})
         };
