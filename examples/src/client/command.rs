@@ -134,6 +134,9 @@ pub enum UsageError {
         /// The syntax of the command.
         usage: &'static str,
     },
+    /// The command is valid, but the store would refuse its size.
+    #[error("{0}")]
+    TooLarge(String),
     /// Any other mistake.
     #[error("{0}")]
     Syntax(String),

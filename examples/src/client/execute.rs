@@ -271,7 +271,8 @@ impl CommandOutput {
         // An unknown word may be a password.
         let name = line.split_whitespace().next().filter(|word| NAMES.contains(word)).unwrap_or_default();
         let text = error.to_string();
-        Self { note: Some(text.clone()), ..Self::error(name, &text, Exit::Usage) }
+        let exit = if matches!(error, UsageError::TooLarge(_)) { Exit::Failed } else { Exit::Usage };
+        Self { note: Some(text.clone()), ..Self::error(name, &text, exit) }
     }
 
     /// Adds the number of a script's line to an error.

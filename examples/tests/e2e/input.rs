@@ -173,7 +173,7 @@ fn a_long_line_is_refused_with_the_limit_of_the_store() {
         (format!("txn {}?", format!("put 1 {}; ", text(1 << 20)).repeat(2)), "the limit is 2 MiB"),
         (format!("txn if {}?", format!("1 == {} and ", text(1 << 20)).repeat(2)), "the limit is 2 MiB"),
     ] {
-        let error = cluster.script(1, &[], &line).code(2).error();
+        let error = cluster.script(1, &[], &line).code(1).error();
         assert!(error.contains(limit), "{error}");
     }
 }

@@ -219,7 +219,7 @@ fn curly_quotes() -> UsageError {
 }
 
 fn too_large() -> UsageError {
-    UsageError::Syntax(LiteralErrorKind::TooLarge.to_string())
+    UsageError::TooLarge(LiteralErrorKind::TooLarge.to_string())
 }
 
 /// The largest literal follows `encoded`. It wraps a whole value in another tag and length.

@@ -50,7 +50,7 @@ impl Room {
         let too_many = || format!("the transaction has too many operations: the limit is {TRANSACTION_OPERATIONS_MAX}");
         let too_large = || format!("the transaction is too large: the limit is {} MiB", TRANSACTION_BYTES_MAX >> 20);
         self.operations = self.operations.checked_sub(operations).ok_or_else(too_many).map_err(UsageError::Syntax)?;
-        self.bytes = self.bytes.checked_sub(bytes).ok_or_else(too_large).map_err(UsageError::Syntax)?;
+        self.bytes = self.bytes.checked_sub(bytes).ok_or_else(too_large).map_err(UsageError::TooLarge)?;
         Ok(())
     }
 }
