@@ -31,6 +31,7 @@ mod library_options;
 mod logging;
 mod memory;
 pub mod monitoring;
+mod ports;
 mod restore;
 
 use advice::{explain, long_list_hint, option_hints, with_user};

@@ -9,7 +9,7 @@ use raft_core::status::{Readiness, Status};
 use raft_kv::log::OpenError;
 use raft_net_tcp::{Options, ServerError, TcpError};
 
-use super::ServerArgs;
+use super::{ServerArgs, ports};
 use crate::common::options::SharedArgs;
 use crate::common::system;
 
@@ -80,7 +80,9 @@ pub(super) fn loopback_url_hint(args: &ServerArgs, options: &Options) -> Option<
 /// Adds the names of the options that help.
 pub(super) fn explain(args: &ServerArgs, error: &ServerError) -> String {
     match error {
-        ServerError::Transport(cause) => cause.downcast_ref().map_or_else(|| cause.to_string(), explain_tcp),
+        ServerError::Transport(cause) => {
+            cause.downcast_ref().map_or_else(|| cause.to_string(), |error| explain_tcp(args, error))
+        }
         ServerError::Start(StartError::NoMember { .. }) => no_member(args),
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(StartError::NoMember { .. })) => {
             no_member(args)
@@ -96,12 +98,18 @@ pub(super) fn explain(args: &ServerArgs, error: &ServerError) -> String {
     }
 }
 
-pub(super) fn explain_tcp(error: &TcpError) -> String {
+pub(super) fn explain_tcp(args: &ServerArgs, error: &TcpError) -> String {
     match error {
         TcpError::OtherServerMayRun { id, .. } | TcpError::OtherServerUnlisted { id } => {
             format!("{error}: add {id} to --assume-stopped ID,ID")
         }
-        TcpError::Exposed { .. } => format!("{error} (use --tls, or add --insecure)"),
+        TcpError::Exposed { address, .. } => {
+            format!("{}: {error} (use --tls, or add --insecure)", ports::option_of(args, *address))
+        }
+        TcpError::AddressInUse { address, .. } | TcpError::Listen { address, .. } => {
+            format!("{}: {error}", ports::option_of(args, *address))
+        }
+        TcpError::SharedAuthority => format!("--client-tls-ca: {error}"),
         TcpError::OtherCertificate { .. } => format!("--tls: {error}"),
         _ => error.to_string(),
     }

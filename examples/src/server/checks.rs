@@ -3,12 +3,12 @@
 
 use std::net::SocketAddr;
 
+use raft_net_tcp::Options;
 use raft_net_tcp::internals::check_start;
-use raft_net_tcp::{Options, TcpError};
 
 use super::advice::{explain, explain_tcp, loopback_url_hint};
 use super::library_options::options;
-use super::{ServerArgs, etcd_volume, memory};
+use super::{ServerArgs, etcd_volume, memory, ports};
 use crate::cli::environment::ignored_variables;
 use crate::common::cluster_name;
 
@@ -17,21 +17,26 @@ pub(super) fn checked_options(args: &ServerArgs) -> Result<Options, String> {
     if args.lease_drift_ms.is_some_and(|drift| u64::from(drift) > args.election_timeout_ms) {
         return Err("--lease-drift-ms must not exceed --election-timeout-ms".into());
     }
+    let is_recovery = args.restore.is_some() || args.force_new_cluster;
+    if args.check_config && is_recovery {
+        return Err("--check-config only checks a normal start: leave out --restore and --force-new-cluster".into());
+    }
+    if let Some(file) = args.data_dir.ancestors().find(|path| path.is_file()) {
+        return Err(format!("--data-dir: {} is a file, not a directory", file.display()));
+    }
     let options = options(args)?;
     if args.restore.is_none() {
         etcd_volume::check(&args.data_dir, &options.files.dir)?;
     }
-    let listen = options.tcp.listen_address(&options.raft).map_err(|error| match error {
-        TcpError::Exposed { .. } if args.listen.is_some() => format!("--listen: {}", explain_tcp(&error)),
-        _ => explain_tcp(&error),
-    })?;
+    let listen = options.tcp.listen_address(&options.raft).map_err(|error| explain_tcp(args, &error))?;
     if let Some(address) = args.http {
-        options.tcp.check_exposure(address).map_err(|error| format!("--http: {}", explain_tcp(&error)))?;
+        options.tcp.check_exposure(address).map_err(|error| explain_tcp(args, &error))?;
     }
     // A recovery opens no port, and has its own rules for the directory.
-    if args.restore.is_some() || args.force_new_cluster {
+    if is_recovery {
         return Ok(options);
     }
+    ports::check_distinct(args, listen)?;
     check_client_ports(args, &options, listen)?;
     check_start(&options).map_err(|error| explain(args, &error))?;
     // A server with --join only creates a cluster after `client init`, which checks the name then.

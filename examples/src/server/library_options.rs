@@ -9,7 +9,7 @@ use raft_net_tcp::Options;
 use raft_net_tcp::internals::port_of;
 
 use super::advice::no_member;
-use super::{ServerArgs, memory};
+use super::{ServerArgs, memory, ports};
 use crate::common::system;
 
 pub(super) fn options(args: &ServerArgs) -> Result<Options, String> {
@@ -52,7 +52,8 @@ pub(super) fn options(args: &ServerArgs) -> Result<Options, String> {
 fn listen_address(args: &ServerArgs, own: &str) -> Result<SocketAddr, String> {
     let listen = args.listen.or_else(|| own.parse().ok());
     listen.ok_or_else(|| {
-        format!("{own} has a host name: also give --listen 0.0.0.0:{}", port_of(own).unwrap_or_default())
+        let (option, port) = (ports::own_option(args), port_of(own).unwrap_or_default());
+        format!("{option}: {own} has a host name: also give --listen 0.0.0.0:{port}")
     })
 }
 

@@ -16,6 +16,8 @@ fn the_check_refuses_a_configuration_with_the_error_of_a_start() {
         ("1 --listen 0.0.0.0:1", "use --tls"),
         ("1 --http 0.0.0.0:1", "use --tls"),
         ("1 --client-listen 0.0.0.0 --resp-port 1", "use --client-tls"),
+        ("1 --resp-port 9 --etcd-port 9", "--resp-port and --etcd-port both need port 9"),
+        ("1 --listen 127.0.0.1:9 --http 127.0.0.1:9", "--listen and --http both need port 9"),
         ("2", "invalid id"),
         ("0", "invalid id"),
     ] {
@@ -24,7 +26,10 @@ fn the_check_refuses_a_configuration_with_the_error_of_a_start() {
         shell(&cluster, &format!("server {options} --print-config")).code(0);
     }
     shell(&cluster, "RAFT_QUOTA_MB=1 server 1 --check-config").code(0).prints("is valid").logs("is ignored");
+    shell(&cluster, "server 1 --check-config --force-new-cluster").code(1).logs("only checks a normal start");
     assert!(!cluster.data_dir().exists());
+    fs::write(cluster.data_dir(), "").unwrap();
+    shell(&cluster, "server 1 --check-config").code(1).logs("is a file");
 }
 
 #[test]
@@ -46,6 +51,8 @@ fn an_error_names_the_variable_or_the_line_of_its_setting() {
         (r"RAFT_JOIN=$'true\r' server 1", r"(--join comes from RAFT_JOIN, where its value ends with \r"),
         (r"RAFT_LOG=$'json\r' server 1", r"invalid value 'json\r'"),
         (r"RAFT_CLUSTER=$'\xff' server 1", "RAFT_CLUSTER, where its value is not UTF-8"),
+        ("RAFT_ADVERTISE=localhost:9 server 1", "(--advertise comes from RAFT_ADVERTISE)"),
+        ("RAFT_ADVERTISE=0.0.0.0:9 server 1 --check-config", "(--advertise comes from RAFT_ADVERTISE)"),
         ("RAFT_ID=one server", "(id comes from RAFT_ID)"),
         ("RAFT_CONFIG=missing server 1", "(--config comes from RAFT_CONFIG)"),
         ("RAFT_TLS=missing.pem RAFT_TLS_KEY=a server 1", "(--tls comes from RAFT_TLS)"),
