@@ -44,6 +44,9 @@ pub async fn start(options: Options, front_ends: FrontEnds) -> Result<KvServer, 
 impl KvServer {
     /// Returns a client that begins at this server, and uses its cluster name, its certificate and its streams. The call
     /// is cheap enough to make for each request.
+    ///
+    /// With TLS, that certificate gives it an operator's rights. Without TLS, it must [log in](KvClient::log_in) if
+    /// users are enabled.
     #[must_use]
     pub fn client(&self) -> KvClient {
         self.client.clone()

@@ -48,6 +48,7 @@ mod native;
 mod resp;
 mod server;
 
+pub use bytes::Bytes;
 pub use embedded::{KvServer, start};
 pub use monitor::RecordedMetrics;
 pub use native::client::{KeptLease, KeyHistory, KeyWatch, KvClient, Lock, TransactionOutcome};

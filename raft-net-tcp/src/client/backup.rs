@@ -2,11 +2,12 @@
 //!
 //! `raft-runtime` has the copy loop and the file format. It copies a snapshot and the entries after it from a
 //! [`BackupSource`], and this file implements that trait with the requests of a [`Client`]. Each attempt first chooses
-//! a server and the last entry to copy, and then reads everything from that server. A request names the part that it
-//! wants, so the copy can continue on a new connection.
+//! a server and the last entry to copy, and then reads everything from that server. The server keeps the state that
+//! it copies only for one connection, so an attempt ends with that.
 
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::storage::SnapshotChunk;
@@ -14,6 +15,7 @@ use raft_core::{Digest, Entry, GroupId, LogIndex, NodeId};
 use raft_runtime::internals::BackupSource;
 use raft_runtime::{BackupError, BackupInfo};
 
+use super::connection::ConnectionInfo;
 use super::{Client, ClientError, ClientResponse};
 use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::{ServerStatus, has_sound_log};
@@ -75,18 +77,23 @@ impl RemoteSource {
         Self { client: client.operator(), server: NodeId(0), copied_bytes: 0, cut: None }
     }
 
-    /// Requests a part of the backup. If the response is lost, asks once more on a new connection.
+    /// Requests a part of the backup.
     async fn fetch(&mut self, request: RequestBody<'_>) -> Result<ResponseBody, BackupError> {
         let server = self.server;
-        let mut result = self.client.ask_server(server, request.clone()).await;
-        if matches!(result, Err(ClientError::Timeout { .. })) {
-            result = self.client.ask_server(server, request).await;
-        }
-        if result.as_ref().is_err_and(is_silence) {
+        let before = self.connection();
+        let mut result = self.client.ask_server(server, request).await;
+        // If the connection has ended between two requests, the server no longer has the state that it was copying.
+        let is_reconnected = before.zip(self.connection()).is_some_and(|(before, now)| !Arc::ptr_eq(&before, &now));
+        let has_lost_state = is_reconnected && matches!(result, Ok(ResponseBody::Unreadable));
+        if has_lost_state || result.as_ref().is_err_and(is_silence) {
             let cut = self.cut.insert(ClientError::BackupCut { server, copied_bytes: self.copied_bytes });
             result = Err(cut.clone());
         }
         result.map_err(failed)
+    }
+
+    fn connection(&self) -> Option<Arc<ConnectionInfo>> {
+        Some(self.client.connections.get(&self.client.connection_key(self.server))?.info.clone())
     }
 
     fn count_copied(&mut self, bytes: usize) {

@@ -127,7 +127,7 @@ pub enum ClientError {
         /// The reason.
         what: String,
     },
-    /// The connection has ended or stalled during a backup, and a new one didn't help.
+    /// The connection has ended or stalled during a backup.
     #[error(
         "the connection to server {server} was cut after {:.1} MB of the backup: check that server and any proxy in \
          between, and try again",

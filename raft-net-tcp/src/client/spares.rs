@@ -9,12 +9,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_typed::internals::SessionWriter;
-use tokio::runtime::Handle;
+use tokio::runtime::{self, Handle};
 
 use super::Client;
 use super::cached_connection::CachedConnection;
@@ -30,25 +30,27 @@ struct Spare {
     connections: BTreeMap<NodeId, CachedConnection>,
     servers: BTreeMap<NodeId, Option<String>>,
     target: Option<NodeId>,
+    since: Instant,
 }
 
 impl Spares {
+    /// Also discards the spares that nobody has needed for a while, such as those that a burst has left.
     fn add(&self, spare: Spare) {
         let mut spares = self.0.lock();
+        let unneeded = spares.iter().take_while(|old| spare.since.duration_since(old.since) >= IDLE_MAX).count();
         spares.push_back(spare);
-        let oldest = if spares.len() > SPARES_MAX { spares.pop_front() } else { None };
-        // Closing its sockets must not delay the other clients.
+        let surplus = unneeded.max(spares.len().saturating_sub(SPARES_MAX));
+        let discarded: Vec<Spare> = spares.drain(..surplus).collect();
+        // Closing their sockets must not delay the other clients.
         drop(spares);
-        drop(oldest);
+        drop(discarded);
     }
 
-    /// Removes the newest spare that works on the current runtime. A connection only makes progress while the runtime
-    /// that has opened it runs.
-    fn take(&self) -> Option<Spare> {
-        let runtime = Handle::try_current().ok()?.id();
+    /// Removes the newest spare of this runtime, or else the oldest one, whose runtime may be gone.
+    fn take(&self, runtime: runtime::Id) -> Option<Spare> {
         let mut spares = self.0.lock();
-        let newest = spares.iter().rposition(|spare| spare.connections.values().all(|it| it.runtime == runtime))?;
-        spares.remove(newest)
+        let newest = spares.iter().rposition(|spare| spare.connections.values().all(|it| it.runtime == runtime));
+        spares.remove(newest.unwrap_or(0))
     }
 }
 
@@ -58,8 +60,10 @@ impl Client {
         if replace(&mut self.is_used, true) {
             return;
         }
-        let Some(Spare { session, mut connections, servers, target }) = self.spares.take() else { return };
-        connections.retain(|_, connection| connection.last_response.elapsed() < IDLE_MAX);
+        let Ok(runtime) = Handle::try_current().map(|handle| handle.id()) else { return };
+        let Some(Spare { session, mut connections, servers, target, .. }) = self.spares.take(runtime) else { return };
+        // A connection only makes progress while the runtime that has opened it runs.
+        connections.retain(|_, it| it.runtime == runtime && it.last_response.elapsed() < IDLE_MAX);
         self.session = session;
         self.connections = connections;
         self.target = target.or(self.target);
@@ -78,7 +82,8 @@ impl Drop for Client {
         // Closing a connection lets the server give up its unanswered requests.
         connections.retain(|_, connection| connection.is_idle());
         let session = replace(&mut self.session, SessionWriter::new(self.identity.client, 0));
-        self.spares.add(Spare { session, connections, servers: take(&mut self.servers), target: self.target });
+        let servers = take(&mut self.servers);
+        self.spares.add(Spare { session, connections, servers, target: self.target, since: Instant::now() });
     }
 }
 

@@ -21,6 +21,10 @@ async fn client_of_fake_server() -> (TcpListener, Client) {
     (listener, client)
 }
 
+fn new_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
 /// Answers a query, and returns the token that has preceded it.
 async fn answer(server: &mut FakeServer) -> Option<Vec<u8>> {
     let mut token = None;
@@ -105,12 +109,25 @@ async fn a_connection_with_an_unanswered_request_is_closed() {
 }
 
 #[tokio::test]
+async fn the_connection_of_a_runtime_that_is_gone_is_closed_by_the_next_clone() {
+    let (listener, client) = client_of_fake_server().await;
+    let mut clone = client.clone();
+    let blocking = tokio::task::spawn_blocking(move || new_runtime().block_on(clone.query(b"?")));
+    let mut first = FakeServer::accept(&listener, 1, 7001).await;
+    answer(&mut first).await;
+    blocking.await.unwrap().unwrap();
+
+    query_on_new_connection(&listener, client.clone()).await;
+    assert_eq!(first.next_request().await, None);
+}
+
+#[tokio::test]
 async fn clones_work_while_the_runtime_of_an_earlier_one_is_idle_or_gone() {
     let (cluster, _) = Cluster::settled(1).await;
     let client = cluster.client(7001);
     let writes = move || {
         let write_on_new_runtime = || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let runtime = new_runtime();
             runtime.block_on(client.clone().put("k", "v")).unwrap();
             runtime
         };

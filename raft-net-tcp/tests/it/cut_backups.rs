@@ -29,7 +29,7 @@ async fn proxy(server: SocketAddr, limits: impl Iterator<Item = u64> + Send + 's
 }
 
 #[tokio::test]
-async fn a_backup_continues_after_a_cut_or_says_how_far_it_got() {
+async fn a_backup_whose_connection_is_cut_says_how_far_it_got() {
     let (cluster, leader) = Cluster::settled(1).await;
     let mut writer = cluster.client(7001);
     for key in 0..8 {
@@ -40,13 +40,14 @@ async fn a_backup_continues_after_a_cut_or_says_how_far_it_got() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("backup");
 
-    let info = client(proxy(server, std::iter::repeat(3_500_000)).await).backup(&path).await.unwrap();
-    assert_eq!(info, BackupInfo::verify(&path).unwrap());
-    assert!(std::fs::metadata(&path).unwrap().len() > 8_000_000);
-
-    let failing = proxy(server, std::iter::once(3_500_000).chain(std::iter::repeat(100_000))).await;
-    let error = client(failing).backup_to(std::io::sink()).await.unwrap_err();
+    let cutting = proxy(server, std::iter::repeat(3_500_000)).await;
+    let error = client(cutting).backup(&path).await.unwrap_err();
     let BackupError::Request(cause) = &error else { panic!("{error}") };
     let Some(ClientError::BackupCut { copied_bytes, .. }) = cause.downcast_ref() else { panic!("{error}") };
     assert!((1_000_000..3_500_000).contains(copied_bytes), "{error}");
+    assert!(!path.exists());
+
+    let cutting_once = proxy(server, std::iter::once(3_500_000).chain(std::iter::repeat(u64::MAX))).await;
+    let info = client(cutting_once).backup(&path).await.unwrap();
+    assert_eq!(info, BackupInfo::verify(&path).unwrap());
 }
