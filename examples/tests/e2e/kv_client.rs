@@ -14,16 +14,12 @@ use crate::support::Cluster;
 async fn the_example_of_the_client_reaches_a_default_server() -> Result<(), KvError> {
     let cluster = Cluster::start(1);
     let address = format!("127.0.0.1:{}", cluster.base_port + 1);
-    let mut options = ClientOptions::default();
-    // "example" is the default of `raftkv server --cluster`.
-    options.cluster = "example".into();
-    let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, address)], options));
-    let key = Key::of_bytes(b"session");
-    let value = Value::of_bytes(b"ada");
-    client.put_with(key.clone(), value, Expiry::After(Duration::from_secs(30))).await?;
+    let mut client = KvClient::connect(address);
+    client.put_with("session", "ada", Expiry::After(Duration::from_secs(30))).await?;
 
-    let exists = Condition::exists(&key.canonical, true);
-    let was_open = client.transaction(vec![exists], vec![Operation::Delete { key }], vec![]).await?.value.holds;
+    let exists = Condition::exists("session", true);
+    let close = Operation::Delete { key: "session".into() };
+    let was_open = client.transaction(vec![exists], vec![close], vec![]).await?.value.holds;
     assert!(was_open);
     Ok(())
 }
@@ -31,7 +27,7 @@ async fn the_example_of_the_client_reaches_a_default_server() -> Result<(), KvEr
 #[test]
 fn that_test_has_the_code_of_the_documentation() {
     let documentation = include_str!("../../../raft-net-tcp/kv/src/native/client.rs");
-    let after_address = documentation.lines().skip_while(|line| !line.contains("let address")).skip(1);
+    let after_address = documentation.lines().skip_while(|line| !line.contains("KvClient::connect(\"")).skip(1);
     let example: Vec<_> =
         after_address.take_while(|line| !line.starts_with("/// #")).map(|line| line[3..].trim()).collect();
     let test: Vec<_> = include_str!("kv_client.rs").lines().map(str::trim).collect();

@@ -211,7 +211,7 @@ mod tests {
                     all.insert((keys, id));
                 }
                 let mut found = Vec::new();
-                index.find(&[key], &mut found);
+                index.find(CanonicalKey::from(&[key]).as_raw(), &mut found);
                 let expected = all.iter().filter(|(keys, _)| keys.contains(&[key])).map(|(_, id)| *id);
                 prop_assert_eq!(found, Vec::from_iter(expected));
                 prop_assert!(is_balanced(&index));

@@ -702,7 +702,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("DeleteKeepsKey", "I14")
             .effect("A deleted key still exists: the history of the clients is not linearizable.")
             .in_file("raft-kv/src/machine/operations.rs")
-            .replace("existed: self.store.remove(key.canonical.into())", "existed: self.store.get(key.canonical).is_some()"),
+            .replace("existed: self.store.remove(key.canonical.as_raw().into())", "existed: self.store.get(key.canonical.as_raw()).is_some()"),
         SeededBug::new("RollbackKeepsWrites", "I14")
             .effect("A transaction that fails keeps its earlier writes: it is not atomic.")
             .in_file("raft-kv/src/machine/operations.rs")
@@ -718,7 +718,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ProofIgnoresDeletions", "I14")
             .effect("A watch that is older than the history continues although one of its keys was deleted meanwhile.")
             .in_file("raft-kv/src/machine/gap_proof.rs")
-            .replace("tombstones.keys_from(&slice.start)", "tombstones.keys_from(&slice.start).take(0)"),
+            .replace("tombstones.keys_from(slice.start.as_raw())", "tombstones.keys_from(slice.start.as_raw()).take(0)"),
         SeededBug::new("PageSkipsRevision", "I14")
             .effect("A full page of events continues one revision too late: the watcher has a gap.")
             .in_file("raft-kv/src/machine/ranges.rs")
