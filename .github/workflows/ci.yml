@@ -74,7 +74,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment containers namespaces upgrade, features packaging benchmarks sends instructions fuzzing, random_cases marks seeded_bugs, windows macos]
+        parts: [browser pages etcd_3_5 kubernetes kubernetes_storage deployment containers namespaces upgrade, features packaging digests benchmarks sends instructions fuzzing, random_cases marks seeded_bugs, windows macos]
     runs-on: ubuntu-latest
     container:
       image: rust:1.100-bookworm
