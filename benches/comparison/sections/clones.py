@@ -26,4 +26,4 @@ def measure(system: System) -> Iterator[tuple[str, dict[str, float]]]:
             result = json.loads(run(*bench, *load, *options, "--json"))
         if result["failed"]:
             raise Failure(f"{system.name}: {result['failed']} writes have failed")
-        yield f"{TASKS} tasks, {row}", {RATE: result["answered"]["put"]["per_second"]}
+        yield f"{TASKS} tasks, {row}", {RATE: result["answered"]["puts"]["per_second"]}
