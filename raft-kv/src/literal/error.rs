@@ -104,7 +104,7 @@ pub enum LiteralErrorKind {
     /// More than [`MAX_NESTING`] levels of brackets.
     #[error("more than {MAX_NESTING} levels of brackets: flatten the value")]
     TooDeep,
-    /// The literal has so many items that the store can't keep it.
+    /// The encoded literal would exceed the size limit of a value.
     #[error("the literal is too large: the limit is 64 KiB for a key, and 1.5 MiB for a value")]
     TooLarge,
 }
