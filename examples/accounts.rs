@@ -1,35 +1,45 @@
-//! Spreads accounts over 16 groups on three processes, and moves four groups to a fourth process while clients deposit money.
-//! Each server then leads four groups.
+//! A service that spreads accounts over 32 shards, each with three replicas. Copy it to begin a sharded service.
+//!
+//! One more group holds the *catalog*, which says where each group should run. An operator only changes the catalog. A loop
+//! on each host then opens, adds, removes and deletes replicas until they match it. Any host serves any account.
 //!
 //! ```sh
-//! cargo run --example accounts
+//! cargo build --example accounts
+//! for id in 1 2 3; do target/debug/examples/accounts $id create & done    # omit `create` at every later start
+//! curl 127.0.0.1:7711/accounts/42 -H 'content-type: application/json' -d 100    # deposits 100
+//! target/debug/examples/accounts 4 &
+//! curl -X PUT 127.0.0.1:7711/hosts/4       # gives host 4 its share of the replicas
+//! curl -X DELETE 127.0.0.1:7711/hosts/1    # moves all replicas away from host 1
+//! curl 127.0.0.1:7714/accounts/42
 //! ```
 //!
-//! To kill servers yourself, start `accounts 1 create` to `accounts 3 create`, `accounts 4` and `accounts client`, and type 4, 8, 12
-//! or 16 into the client. Omit `create` at each later start.
+//! Host N has its Raft port at 7700 + N, and its HTTP port at 7710 + N. Set `CERTS` to a directory from `raftkv server certs`
+//! to use TLS. `raftkv client --cluster raft` shows the status of all groups and takes their backup. To restore that,
+//! start the hosts 2 to 5 with empty directories, and then `accounts 1 restore DIR`.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
-use raft_net_tcp::raft_core::{NodeId, error::Refusal};
-use raft_net_tcp::{Application, BlockFiles, Cause, Group, Host, Options, ServerError};
-use raft_net_tcp::{Client, ClientError, ClientOptions, RaftClient};
+use axum::extract::{Json, Path, State};
+use axum::http::{StatusCode, Uri};
+use axum::routing::{Router, get, put};
+use futures_util::future::join_all;
+use raft_net_tcp::raft_core::NodeId;
+use raft_net_tcp::{Application, BlockFiles, Cause, ClientError, Monitor, Options, Queries, Query, Routed, Tls, route};
 use serde::{Deserialize, Serialize};
 
-const ACCOUNTS: u64 = 32;
-const GROUPS: u64 = 16;
-const MOVING_GROUPS: [u64; 4] = [4, 8, 12, 16];
-const FOUNDERS: [u32; 3] = [1, 2, 3];
-const NEW_SERVER: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(100);
+type Host = raft_net_tcp::Host<BlockFiles>;
 
-static BASE_PORT: AtomicU32 = AtomicU32::new(7700);
-static IS_DONE: AtomicBool = AtomicBool::new(false);
+/// The shards have the group ids 0 to 31, and the catalog has the next one.
+const SHARDS: u64 = 32;
+const CATALOG: u64 = SHARDS;
+const REPLICAS: usize = 3;
+const FOUNDERS: [u16; REPLICAS] = [1, 2, 3];
+/// Every host lists all of these, even the ones that don't run yet.
+const HOSTS: [u16; 5] = [1, 2, 3, 4, 5];
 
-/// The state of one group.
+/// The state of one shard.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Accounts {
     balances: BTreeMap<u64, u64>,
@@ -41,9 +51,14 @@ struct Deposit {
     amount: u64,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Balance(u64);
+
 impl Application for Accounts {
     type Command = Deposit;
     type Reply = u64;
+
+    const QUERIES: Queries<Self> = Queries::of::<Balance>();
 
     fn apply(&mut self, Deposit { account, amount }: Deposit) -> u64 {
         let balance = self.balances.entry(account).or_default();
@@ -52,156 +67,217 @@ impl Application for Accounts {
     }
 }
 
+impl Query<Accounts> for Balance {
+    type Answer = u64;
+
+    fn answer(self, accounts: &Accounts) -> u64 {
+        accounts.balances.get(&self.0).copied().unwrap_or(0)
+    }
+}
+
+/// The hosts that should have replicas, with their addresses.
+#[derive(Clone, Serialize, Deserialize)]
+struct Catalog {
+    hosts: BTreeMap<NodeId, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum HostChange {
+    Add(NodeId, String),
+    Drain(NodeId),
+}
+
+#[derive(Serialize, Deserialize)]
+struct WholeCatalog;
+
+impl Catalog {
+    fn initial() -> Self {
+        Self { hosts: FOUNDERS.map(server).into() }
+    }
+
+    /// Ranks the hosts by a hash of both ids, so that a new or drained host changes at most one replica of a group. The
+    /// first host is the preferred leader.
+    fn members(&self, group: u64) -> Vec<(NodeId, String)> {
+        let mut hosts: Vec<_> = self.hosts.clone().into_iter().collect();
+        hosts.sort_by_key(|(id, _)| mix(mix(group) ^ id.0));
+        hosts.truncate(REPLICAS);
+        hosts
+    }
+}
+
+impl Application for Catalog {
+    type Command = HostChange;
+    /// Whether the change was made.
+    type Reply = bool;
+
+    const QUERIES: Queries<Self> = Queries::of::<WholeCatalog>();
+
+    fn apply(&mut self, change: HostChange) -> bool {
+        match change {
+            HostChange::Add(id, address) => drop(self.hosts.insert(id, address)),
+            HostChange::Drain(id) if self.hosts.contains_key(&id) && self.hosts.len() <= REPLICAS => return false,
+            HostChange::Drain(id) => drop(self.hosts.remove(&id)),
+        }
+        true
+    }
+}
+
+impl Query<Catalog> for WholeCatalog {
+    type Answer = Catalog;
+
+    fn answer(self, catalog: &Catalog) -> Catalog {
+        catalog.clone()
+    }
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Cause> {
-    if let Ok(port) = std::env::var("BASE_PORT") {
-        BASE_PORT.store(port.parse()?, Ordering::Relaxed);
-    }
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => run_all().await,
-        ["client"] => run_client(std::io::stdin().lines().map(|line| Ok(line?.parse()?))).await,
-        [id] => run_server(id.parse()?, false).await,
-        [id, "create"] => run_server(id.parse()?, true).await,
-        _ => Err("usage: accounts [client | ID [create]]".into()),
+    let Some((id, action)) = arguments.split_first() else { return Err(USAGE.into()) };
+    let id = id.parse().ok().filter(|id| HOSTS.contains(id)).ok_or(USAGE)?;
+
+    let mut options = Options::new(u32::from(id), HOSTS.map(server), format!("data/accounts-{id}"));
+    if let Some(dir) = std::env::var_os("CERTS") {
+        options.tcp.tls = Some(Tls::from_files(&PathBuf::from(dir).join(format!("server-{id}.pem")))?);
     }
+    let host = raft_net_tcp::host(options).await?;
+    for group in 0..SHARDS {
+        start_group(&host, group, Accounts::default(), action).await?;
+    }
+    start_group(&host, CATALOG, Catalog::initial(), action).await?;
+
+    let monitor = Monitor::of_host(&host);
+    let routes = Router::new()
+        .route("/accounts/{account}", get(balance).post(deposit))
+        .route("/hosts/{id}", put(add_host).delete(drain_host))
+        .fallback(async move |uri: Uri| monitor.respond(uri.path()).await)
+        .with_state(host.clone());
+    let listener = tokio::net::TcpListener::bind(("127.0.0.1", base_port() + 10 + id)).await?;
+    tokio::select! {
+        result = axum::serve(listener, routes) => result?,
+        result = tokio::signal::ctrl_c() => result?,
+        () = follow_catalog(&host) => {}
+    }
+    Ok(host.shutdown().await?)
 }
 
-async fn run_all() -> Result<(), Cause> {
-    let program = std::env::current_exe()?;
-    let dir = tempfile::tempdir()?;
-    let start = |id: u32| {
-        let create = FOUNDERS.contains(&id).then_some("create");
-        Command::new(&program).arg(id.to_string()).args(create).current_dir(&dir).stdin(Stdio::piped()).spawn()
-    };
-    let servers = (1..=NEW_SERVER).map(start).collect::<Result<Vec<_>, _>>()?;
-    wait_for_leaders(first_leader).await?;
-    run_client(MOVING_GROUPS.map(Ok)).await?;
-    wait_for_leaders(|group| if MOVING_GROUPS.contains(&group) { NEW_SERVER } else { first_leader(group) }).await?;
-    println!("waiting until the former members have deleted the moved groups");
-    for group in MOVING_GROUPS {
-        while !dir.path().join(format!("data/accounts-{}/deleted/{group}", first_leader(group))).exists() {
-            tokio::time::sleep(PAUSE).await;
+/// Only an operator asks to create the groups. A host that decided this by itself would do it again after losing its disk.
+async fn start_group<A: Application + Sync>(
+    host: &Host,
+    group: u64,
+    initial: A,
+    action: &[String],
+) -> Result<(), Cause> {
+    let is_stored = host.groups().contains(&group.into());
+    // The catalog can't begin without a founder that has missed its creation, so that founder can't wait to read it.
+    let is_needed = group == CATALOG && FOUNDERS.map(server).iter().any(|(id, _)| *id == host.id());
+    match action {
+        [action] if action == "create" => drop(host.create(group, FOUNDERS.map(server), initial).await?),
+        [action, dir] if action == "restore" && !is_stored => {
+            host.restore(group, format!("{dir}/group-{group}.backup"), initial, &[]).await?;
         }
-        println!("server {} has deleted group {group}", first_leader(group));
-    }
-    for mut server in servers {
-        // This closes the input of the server, which then ends.
-        let status = server.wait()?;
-        if !status.success() {
-            return Err(format!("a server has failed: {status}").into());
-        }
+        [action, _] if action == "restore" => drop(host.open(group, initial).await?),
+        [] if is_stored || is_needed => drop(host.open(group, initial).await?),
+        [] => {}
+        _ => return Err(USAGE.into()),
     }
     Ok(())
 }
 
-/// Only an operator asks to create the groups. A server that decided this by itself would create them again after losing its disk.
-async fn run_server(id: u32, creates: bool) -> Result<(), Cause> {
-    // The server ends with its input, so it does not outlive the process that has started it.
-    std::thread::spawn(|| {
-        let input = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        std::process::exit(input.is_err().into());
-    });
-    let host = raft_net_tcp::host(Options::new(id, [(id, address(id))], format!("data/accounts-{id}"))).await?;
-    let groups: Vec<u64> = match id {
-        _ if creates => (1..=GROUPS).collect(),
-        // These groups are empty here until a client adds this server.
-        NEW_SERVER => MOVING_GROUPS.into(),
-        _ => host.groups().iter().map(|group| group.0).collect(),
-    };
-    try_join_all(groups.into_iter().map(|group| run_group(&host, id, group, creates))).await?;
-    Ok(())
-}
-
-/// Runs a group until this server is removed from it, and then deletes its files. After a crash, it continues at any step.
-async fn run_group(host: &Host<BlockFiles>, server: u32, id: u64, creates: bool) -> Result<(), ServerError> {
-    let group = Group::new(id).prefer_leader(if server == NEW_SERVER { NEW_SERVER } else { first_leader(id) });
-    let raft = if creates {
-        host.create(group, FOUNDERS.map(|founder| (founder, address(founder))), Accounts::default()).await?
-    } else {
-        host.open(group, Accounts::default()).await?
-    };
-    match raft.stopped().await {
-        ServerError::Removed => host.delete(id).await,
-        error => Err(error),
-    }
-}
-
-async fn run_client(moving_groups: impl IntoIterator<Item = Result<u64, Cause>>) -> Result<(), Cause> {
-    let accounts = (0..ACCOUNTS).map(|account| tokio::spawn(deposit_until_done(account)));
-    let deposits = try_join_all(accounts);
-    for group in moving_groups {
-        let group = group?;
-        while let Err(error) = move_group(group).await {
-            println!("retrying the move of group {group}: {error}");
-            tokio::time::sleep(PAUSE).await;
-        }
-        println!("group {group} has moved from server {} to server {NEW_SERVER}", first_leader(group));
-    }
-    IS_DONE.store(true, Ordering::Relaxed);
-    let deposits = deposits.await?.into_iter().sum::<Result<u64, _>>()?;
-    println!("each of {deposits} deposits was applied once");
-    Ok(())
-}
-
-/// Returns the number of deposits. The account has no other client, so each balance shows a lost or repeated deposit.
-async fn deposit_until_done(account: u64) -> Result<u64, Cause> {
-    let mut accounts = RaftClient::<Accounts>::from(client(1 + account % GROUPS));
-    let initial = accounts.write(&Deposit { account, amount: 0 }).await?;
-    let mut deposits = 0;
+/// Moves this host's replicas towards the catalog, for as long as it runs. It keeps no state, so it can crash at any step.
+async fn follow_catalog(host: &Host) {
     loop {
-        let is_last = IS_DONE.load(Ordering::Relaxed);
-        let balance = accounts.write(&Deposit { account, amount: 1 }).await?;
-        deposits += 1;
-        if balance != initial + deposits {
-            return Err(format!("account {account} went from {initial} to {balance} in {deposits} deposits").into());
-        } else if is_last {
-            return Ok(deposits);
+        // This read is linearizable. A replica that has lost its disk or its leader could report an old catalog.
+        match catalog(host).read(&WholeCatalog).await {
+            Ok(catalog) => {
+                let shards = (0..SHARDS).map(|group| follow(host, &catalog, group, Accounts::default()));
+                tokio::join!(join_all(shards), follow(host, &catalog, CATALOG, Catalog::initial()));
+            }
+            Err(error) => tracing::warn!("the catalog cannot be read: {error}"),
         }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-async fn move_group(group: u64) -> Result<(), ClientError> {
-    // An earlier attempt may have made the change.
-    let unless_done = |error| match error {
-        ClientError::Refused(Refusal::Unchanged | Refusal::NoMember { .. }) => Ok(()),
-        error => Err(error),
+/// Takes the next step for one group. After a failure, the next round tries again.
+async fn follow<A: Application + Sync>(host: &Host, catalog: &Catalog, group: u64, initial: A) {
+    let members = catalog.members(group);
+    let is_wanted = members.iter().any(|(id, _)| *id == host.id());
+    // This only succeeds once the group's leader has confirmed that this host isn't a member.
+    if !is_wanted && host.delete(group).await.is_ok() {
+        return;
+    }
+    let result: Result<(), Cause> = match host.get::<A>(group) {
+        // An empty replica waits until the leader adds it. After the loss of a disk, it rejoins by itself.
+        Err(_) if is_wanted => host.open(group, initial).await.map(drop).map_err(Into::into),
+        Err(_) => return,
+        Ok(raft) => {
+            raft.set_preferred_leader(members.first().map(|(id, _)| *id));
+            let must_move = raft.status().borrow().as_ref().is_some_and(|status| {
+                let has_all = members.iter().all(|(id, _)| status.configuration.is_voter(*id));
+                status.leader == Some(host.id()) && (!has_all || status.members.len() > members.len())
+            });
+            if !must_move {
+                return;
+            }
+            raft.with_timeout(Duration::from_secs(5)).set_members(members, vec![]).await.map_err(Into::into)
+        }
     };
-    let mut operator = client(group).operator();
-    operator.add_member(NEW_SERVER.into(), &address(NEW_SERVER)).await.map(drop).or_else(unless_done)?;
-    operator.remove_member(first_leader(group).into()).await.map(drop).or_else(unless_done)
-}
-
-async fn wait_for_leaders(preferred: impl Fn(u64) -> u32) -> Result<(), ClientError> {
-    println!("waiting for the preferred leaders");
-    let mut leaders = BTreeMap::<NodeId, Vec<u64>>::new();
-    for group in 1..=GROUPS {
-        let server = NodeId::from(preferred(group));
-        while client(group).members().await?.leader != Some(server) {
-            tokio::time::sleep(PAUSE).await;
-        }
-        leaders.entry(server).or_default().push(group);
+    if let Err(error) = result {
+        tracing::info!("group {group} does not match the catalog yet: {error}");
     }
-    leaders.iter().for_each(|(server, groups)| println!("server {server} leads the groups {groups:?}"));
-    Ok(())
 }
 
-fn client(group: u64) -> Client {
-    let mut options = ClientOptions::default();
-    options.group = group.into();
-    options.deadline = Duration::from_secs(60);
-    Client::new(servers(), options)
+type Response<T> = Result<Json<T>, (StatusCode, String)>;
+
+async fn deposit(State(host): State<Host>, Path(account): Path<u64>, Json(amount): Json<u64>) -> Response<u64> {
+    respond(shard(&host, account).write(&Deposit { account, amount }).await)
 }
 
-/// The preferred leader of a group until it moves.
-const fn first_leader(group: u64) -> u32 {
-    1 + (group % 3) as u32
+async fn balance(State(host): State<Host>, Path(account): Path<u64>) -> Response<u64> {
+    respond(shard(&host, account).read(&Balance(account)).await)
 }
 
-fn servers() -> impl Iterator<Item = (u32, String)> {
-    (1..=NEW_SERVER).map(|id| (id, address(id)))
+async fn add_host(State(host): State<Host>, Path(id): Path<u16>) -> Response<bool> {
+    if !HOSTS.contains(&id) {
+        return Err((StatusCode::NOT_FOUND, format!("the hosts are {HOSTS:?}")));
+    }
+    let (id, address) = server(id);
+    respond(catalog(&host).write(&HostChange::Add(id, address)).await)
 }
 
-fn address(server: u32) -> String {
-    format!("127.0.0.1:{}", BASE_PORT.load(Ordering::Relaxed) + server)
+async fn drain_host(State(host): State<Host>, Path(id): Path<u32>) -> Response<bool> {
+    respond(catalog(&host).write(&HostChange::Drain(id.into())).await)
 }
+
+/// Status 503 means that nothing was done. After 504, a deposit may still be applied.
+fn respond<T>(result: Result<T, ClientError>) -> Response<T> {
+    result.map(Json).map_err(|error| {
+        let status = if error.is_unknown() { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE };
+        (status, error.to_string())
+    })
+}
+
+fn shard(host: &Host, account: u64) -> Routed<Accounts> {
+    route(host, mix(account) % SHARDS, &[])
+}
+
+fn catalog(host: &Host) -> Routed<Catalog> {
+    route(host, CATALOG, &[])
+}
+
+/// A hash that must never change, because it decides where the data is.
+const fn mix(number: u64) -> u64 {
+    number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+}
+
+fn server(id: u16) -> (NodeId, String) {
+    (u32::from(id).into(), format!("127.0.0.1:{}", base_port() + id))
+}
+
+fn base_port() -> u16 {
+    std::env::var("BASE_PORT").ok().and_then(|port| port.parse().ok()).unwrap_or(7700)
+}
+
+const USAGE: &str = "usage: accounts ID [create | restore DIR], with an ID from 1 to 5";

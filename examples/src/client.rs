@@ -46,9 +46,10 @@ pub struct ClientArgs {
     shared: SharedArgs,
     /// Send commands to this Raft group on an embedded host
     ///
-    /// Operator commands such as `status`, `members` and `backup` work with any state machine.
-    #[arg(long, value_name = "ID", default_value_t = 0, help_heading = "Cluster", hide_short_help = true)]
-    group: u64,
+    /// Operator commands such as `status`, `members` and `backup` work with any state machine. Without this option,
+    /// `status`, `stoppable` and `backup` cover all the groups on the hosts, and other commands go to group 0.
+    #[arg(long, value_name = "ID", help_heading = "Cluster", hide_short_help = true)]
+    group: Option<u64>,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
@@ -134,7 +135,7 @@ fn run(program: &str, args: &ClientArgs, origins: &Origins) -> Result<Exit, Stri
     if args.raw && words.is_empty() {
         return Err("--raw needs a command in the arguments, as in: --raw get key".into());
     }
-    let group = GroupId(args.group);
+    let group = GroupId(args.group.unwrap_or(0));
     let deadline = args.timeout.unwrap_or(TIMEOUT_DEFAULT);
     let mut options = ClientOptions::default();
     options.group = group;
@@ -188,7 +189,7 @@ fn run_line(
     line: &Line,
     parsed: Result<Option<ClientCommand>, UsageError>,
 ) -> Option<Exit> {
-    let console = Console { source, format: args.format(), timeout: args.timeout };
+    let console = Console { source, format: args.format(), timeout: args.timeout, covers_hosts: args.group.is_none() };
     let parsed = match parsed {
         Ok(Some(ClientCommand::Init))
             if let Err(error) = runtime.block_on(check_init(client, &args.shared.cluster)) =>

@@ -124,7 +124,12 @@ pub fn run(args: &DemoArgs) -> Result<(), String> {
         print_line("Try: put 'greeting' 'hello', get 'greeting', failProcess 1, failLink 2 3, print blockchain, help");
     }
     crate::common::terminal::print_client_log();
-    let console = Console { source: input.source(), format: ClientOutputFormat::Repr, timeout: args.timeout };
+    let console = Console {
+        source: input.source(),
+        format: ClientOutputFormat::Repr,
+        timeout: args.timeout,
+        covers_hosts: false,
+    };
     let mut failures = 0_u32;
     while let Some(line) = input.next_line()? {
         match runtime.block_on(run_line(&line, console, &args.shared, &mut client, &processes)) {

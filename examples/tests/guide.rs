@@ -18,6 +18,8 @@ use tokio::sync::{Mutex, watch};
 
 #[path = "guide/faq.rs"]
 mod faq;
+#[path = "guide/sharding.rs"]
+mod sharding;
 #[path = "guide/storage.rs"]
 mod storage;
 #[path = "guide/store.rs"]
@@ -473,6 +475,8 @@ fn all_code_in_the_manual_is_compiled() {
     let sources = [
         include_str!("guide.rs"),
         include_str!("guide/faq.rs"),
+        include_str!("guide/sharding.rs"),
+        include_str!("../accounts.rs"),
         include_str!("guide/storage.rs"),
         include_str!("guide/store.rs"),
         include_str!("../grpc/src/glue.rs"),

@@ -14,6 +14,6 @@ mod permits;
 mod scheduler;
 mod stop_probe;
 
-pub use groups::{GroupError, Groups, OpenMode, Route, cannot_greet};
+pub use groups::{GroupError, Groups, OpenMode, Route, cannot_greet, is_unused};
 pub use scheduler::Scheduler;
 pub use stop_probe::StopProbe;

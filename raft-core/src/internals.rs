@@ -1,7 +1,7 @@
 //! The items that only the other crates of this repository need.
 //! They are not a part of the API: any release may change them.
 
-pub use crate::host::{Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet};
+pub use crate::host::{Groups, OpenMode, Route, Scheduler, StopProbe, cannot_greet, is_unused};
 pub use crate::intake::{FairQueue, InitialState, InitialStep, Intake, Lane, WaitingWrite};
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
 pub use crate::replica::decoding::check_entry;

@@ -188,6 +188,11 @@ impl HostStorage for BlockFiles {
     fn delete(&self, group: GroupId) -> Result<(), Cause> {
         Ok(self.host_directory()?.delete(group)?)
     }
+
+    fn forget_deleted(&self, group: GroupId) -> Result<bool, Cause> {
+        self.host_directory()?.forget_deleted(group)?;
+        Ok(true)
+    }
 }
 
 impl OpenStorage for BlockFiles {

@@ -45,6 +45,7 @@
 //! * [`start`] replicates a Rust type inside your program, either an in-memory [`Application`] or an on-disk
 //!   [`Database`].
 //! * [`host`] runs many independent Raft groups of this kind, which share one port and one directory.
+//!   [`route`] reaches each of them from any host.
 //! * [`Tcp`] and [`BlockFiles`] are the transport and the storage that both functions use. With [`Raft::builder`], you
 //!   can combine either one with a storage or transport of your own.
 //! * [`Streams`] runs servers and clients on your service's own connections, so that they need no port of their own.
@@ -95,7 +96,7 @@ mod time;
 mod tls;
 mod wire;
 
-pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient};
+pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient, Routed, route};
 pub use error::TcpError;
 pub use files::BlockFiles;
 pub use link::Link;
@@ -107,8 +108,9 @@ pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::{
     Application, BackendChange, BackupError, BackupInfo, BlockingBackend, BlockingStorage, Builder, Cause, Database,
     Error, Group, GroupError, GroupId, Host, HostInbox, HostStatus, HostStorage, HostTransport, Inbox, InitError,
-    Leadership, LogPosition, LogTime, MetadataRow, OnDisk, OpenStorage, Queries, Query, Raft, RaftOptions, Raw,
-    Rejection, Replicated, ServerError, StatusWatch, StorageContext, StoredGroups, TestCluster, TestInbox, Watch,
+    Leadership, LogPosition, LogTime, MetadataRow, NotStoppable, OnDisk, OpenStorage, Queries, Query, Raft,
+    RaftOptions, Raw, Rejection, Replicated, ServerError, StatusWatch, StorageContext, StoredGroups, TestCluster,
+    TestDisk, TestHosts, TestInbox, Watch,
 };
 pub use raft_typed::codec;
 pub use server::{Tcp, TcpOptions};

@@ -7,16 +7,17 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures_util::FutureExt as _;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
-use raft_core::status::{Readiness, Status};
-use raft_runtime::{Error, Inbox, Raft, Rejection, ServerError};
+use raft_runtime::{Host, Inbox, Raft, ServerError};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 mod help;
+mod probes;
+
+use probes::Subject;
 
 /// Answers the requests of monitoring systems, on one route of your HTTP server. It does not keep its server running.
 ///
@@ -27,11 +28,14 @@ mod help;
 /// | `/stoppable` | if the cluster [continues without it](Raft::check_stoppable) |
 /// | `/metrics` | with [its metrics](crate#metrics), in the text format of Prometheus |
 ///
+/// A [host](Self::of_host) is ready while all its groups are and none is missing, and stoppable if
+/// [all of them continue](Host::check_stoppable).
+///
 /// The section "Monitor a server" of `docs/library/deployment.md` has the route for axum, and the recorder for the
 /// metrics.
 #[derive(Clone)]
 pub struct Monitor {
-    inbox: Inbox,
+    subject: Subject,
     render: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
@@ -46,6 +50,19 @@ impl Monitor {
     #[must_use]
     pub fn new<A>(raft: &Raft<A>) -> Self {
         raft.inbox().clone().into()
+    }
+
+    /// Like [`new`](Self::new), for all groups of a host.
+    #[must_use]
+    pub fn of_host<S>(host: &Host<S>) -> Self {
+        Self::of(Subject::Host(host.inbox().clone()))
+    }
+
+    fn of(subject: Subject) -> Self {
+        LazyLock::force(&START_TIME);
+        help::describe_recorded_metrics();
+        help::register_rare_events();
+        Self { subject, render: None }
     }
 
     /// Serves the result of `render` at `/metrics`: the content of your recorder, in the text format of Prometheus.
@@ -63,10 +80,10 @@ impl Monitor {
         let answer = async {
             let ok = |()| String::from("ok\n");
             Some(match path {
-                "/livez" => self.check_live().await.map(ok).map_err(reason),
-                "/readyz" => self.check_ready().await.map(ok),
-                "/stoppable" => self.check_stoppable().await.map(ok).map_err(reason),
-                "/metrics" => self.metrics().await.map_err(reason),
+                "/livez" => self.subject.check_live().await.map(ok),
+                "/readyz" => self.subject.check_ready().await.map(ok),
+                "/stoppable" => self.subject.check_stoppable().await.map(ok),
+                "/metrics" => self.metrics().await,
                 _ => return None,
             })
         };
@@ -83,39 +100,11 @@ impl Monitor {
         response
     }
 
-    /// Checks that the event loop responds. A server that opens or repairs its files passes too, because a failed
-    /// liveness probe would get it killed.
-    async fn check_live(&self) -> Result<(), Error> {
-        let has_stopped = || self.inbox.closed().now_or_never().is_some();
-        match self.status().await {
-            Err(error) if has_stopped() => Err(error),
-            // The server has responded, if only with the reason for which it takes no requests now.
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
-    async fn check_ready(&self) -> Result<(), String> {
-        // After an election, a server needs a few ticks to confirm that it has caught up. That must not fail a probe.
-        let is_settled = |it: &Option<Status>| it.as_ref().is_none_or(|it| it.readiness != Readiness::CatchingUp);
-        drop(timeout(CATCH_UP_TIME, self.inbox.status().wait_for(is_settled)).await);
-
-        match self.status().await.map_err(reason)? {
-            Status { fault: Some(fault), .. } => Err(fault.redacted().to_string()),
-            Status { readiness: Readiness::Ready, .. } => Ok(()),
-            Status { readiness, .. } => Err(readiness.to_string()),
-        }
-    }
-
-    async fn check_stoppable(&self) -> Result<(), Error> {
-        self.check_running()?;
-        self.inbox.check_stoppable(self.inbox.options().id).await
-    }
-
     /// Returns the metrics, also during a repair, which some of them report.
-    async fn metrics(&self) -> Result<String, Error> {
+    async fn metrics(&self) -> Result<String, String> {
         /// Unauthenticated clients may ask for the metrics, so rendering them may occupy only one thread.
         static THREAD: Semaphore = Semaphore::const_new(1);
-        self.inbox.record_gauges();
+        self.subject.record_gauges();
         let render = self.render.clone();
         let thread = THREAD.acquire().await;
         let rendered = spawn_blocking(move || {
@@ -123,44 +112,21 @@ impl Monitor {
             let _thread = thread;
             with_start_time(render.map(|render| render()).unwrap_or_default())
         });
-        rendered.await.map_err(|_| ServerError::ShutDown.into())
-    }
-
-    /// Asks the event loop for the status. The published status would not reveal a server that is blocked.
-    async fn status(&self) -> Result<Status, Error> {
-        self.check_running()?;
-        self.inbox.inspect(|server| server.status()).await
-    }
-
-    /// Fails if the server has stopped. Also fails while it opens or repairs its files, because a request to the event
-    /// loop would wait until that is complete. It publishes no status meanwhile.
-    fn check_running(&self) -> Result<(), Error> {
-        if let Some(cause) = self.inbox.closed().now_or_never() {
-            return Err(cause.into());
-        }
-        if self.inbox.status().borrow().is_none() { Err(Rejection::Recovering.into()) } else { Ok(()) }
+        rendered.await.map_err(|_| ServerError::ShutDown.to_string())
     }
 }
 
 /// For a transport, which has the inbox of its server, but no [`Raft`].
 impl From<Inbox> for Monitor {
     fn from(inbox: Inbox) -> Self {
-        LazyLock::force(&START_TIME);
-        help::describe_recorded_metrics();
-        help::register_rare_events();
-        Self { inbox, render: None }
+        Self::of(Subject::Server(inbox))
     }
 }
 
 impl fmt::Debug for Monitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Monitor").field("inbox", &self.inbox).finish_non_exhaustive()
+        f.debug_struct("Monitor").field("subject", &self.subject).finish_non_exhaustive()
     }
-}
-
-/// Probes need no authentication, so their responses must not quote users' data.
-fn reason(error: Error) -> String {
-    error.redacted_message()
 }
 
 /// Adds the gauge by which the alerts notice a restart, unless the program has it already.
@@ -177,9 +143,6 @@ fn with_start_time(text: String) -> String {
 static START_TIME: LazyLock<Duration> = LazyLock::new(|| UNIX_EPOCH.elapsed().unwrap_or_default());
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-
-/// Half of the second for which a probe of Kubernetes waits by default.
-const CATCH_UP_TIME: Duration = Duration::from_millis(500);
 
 /// After this time, a request gets 503. Otherwise the requests to a blocked server would pile up.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);

@@ -28,6 +28,7 @@ use tracing::{info, warn};
 
 use crate::address::port_of;
 use crate::buffer_budget::BufferBudget;
+use crate::client::GroupClients;
 use crate::error::TcpError;
 use crate::identity::CertificateOwner;
 use crate::link::Link;
@@ -47,6 +48,7 @@ mod clients;
 mod connection;
 mod dialing;
 mod handshakes;
+mod host_requests;
 mod incoming;
 mod listener;
 mod open_connections;
@@ -192,6 +194,7 @@ impl Tcp {
         let cluster = ClusterId::from_name(&options.cluster).0;
         let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
         certificate_check::install(&host, &self.0.options, &policy);
+        GroupClients::install(&host, &self.0.options);
         Ok(TcpTransport::start(Endpoint { tcp: self.0.clone(), host, policy }, source))
     }
 

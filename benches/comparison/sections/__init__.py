@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Callable
 
 from . import bulk, chain, clones, distances, failover, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis
-from . import sqlite, streams, threads, training, watch_memory
+from . import routing, sqlite, streams, threads, training, watch_memory
 
 # The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
 SERVER = "-p raftkv --features etcd --bin raftkv"
@@ -57,6 +57,7 @@ PAGE_SECTIONS = by_name(
     Section("failover", failover.measure, 600, runs=1, peers=grpc.peers, has_peers_beside_builds=True, builds=(SERVER, GROUPS)),
     Section("sqlite", sqlite.measure, 90, runs=1, builds=("-p raft-benches --features sqlite --example sqlite_server",)),
     Section("group-costs", groups.costs, 70, runs=1, builds=(GROUPS,)),
+    Section("routing", routing.measure, 70, runs=5, builds=("-p raft-benches --example routing",)),
     Section("group-failures", groups.failures, 70, runs=1, builds=(GROUPS,)),
 )
 # `profile` needs the long build of .ci/pgo first.

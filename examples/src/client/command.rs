@@ -89,6 +89,8 @@ pub enum ClientCommand {
     Init,
     /// `members`
     Members,
+    /// `groups`
+    Groups,
     /// `add <id> <host:port>`
     Add(NodeId, String),
     /// `add <id> <host:port> learner`
@@ -143,7 +145,7 @@ pub enum UsageError {
 }
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 31] = [
+pub const NAMES: [&str; 32] = [
     "get",
     "put",
     "del",
@@ -158,6 +160,7 @@ pub const NAMES: [&str; 31] = [
     "status",
     "init",
     "members",
+    "groups",
     "add",
     "promote",
     "remove",
@@ -216,6 +219,7 @@ lock <name> -- <command>    wait for a lock, run a program, then release the loc
 status [--details]          show each server and the cluster's health; --details adds terms, indexes and hashes
 init                        create the cluster once all its servers are running with --join; safe to run again
 members                     list the cluster's members
+groups                      list the Raft groups on each server
 add <id> <host:port>        add a server to the cluster; start it first with `raftkv server <id> --join`
                             Append the word `learner` to add a server that receives all data but doesn't vote
 promote <id>                promote a learner to a voter
@@ -275,6 +279,7 @@ impl ClientCommand {
             "status" => status(plain),
             "init" => without_arguments(plain, Self::Init),
             "members" => without_arguments(plain, Self::Members),
+            "groups" => without_arguments(plain, Self::Groups),
             "add" => add(plain),
             "promote" => one_id(plain, "promote").map(Self::Promote),
             "remove" => one_id(plain, "remove").map(Self::Remove),
@@ -326,6 +331,7 @@ impl ClientCommand {
             Self::Status { .. } => "status",
             Self::Init => "init",
             Self::Members => "members",
+            Self::Groups => "groups",
             Self::Add(..) | Self::AddLearner(..) => "add",
             Self::Promote(_) => "promote",
             Self::Remove(_) => "remove",

@@ -18,6 +18,7 @@ use crate::common::signals::interruptible;
 mod backup;
 mod each_server;
 mod failure;
+mod hosts;
 mod keys;
 mod leases;
 mod listing;
@@ -74,6 +75,8 @@ pub struct Console {
     pub format: ClientOutputFormat,
     /// The value of `--timeout`, if the user has given one.
     pub timeout: Option<Duration>,
+    /// Whether `status`, `stoppable` and `backup` cover all groups, if the servers are hosts.
+    pub covers_hosts: bool,
 }
 
 /// The source of a command.
@@ -169,7 +172,10 @@ pub async fn execute_in(console: Console, client: &mut KvClient, command: &Clien
             }
             ClientCommand::History(Some(key)) => revisions::key_history(client, key, console.format).await,
             ClientCommand::Lock(command) => lock::run(client, command, console).await,
-            ClientCommand::Backup(path) if path == "-" => backup::to_output(client, console).await,
+            ClientCommand::Status { shows_details } => Ok(status::status(client, console, *shows_details).await),
+            ClientCommand::Groups => Ok(hosts::groups(client).await),
+            ClientCommand::Stoppable(id) => stoppable(client, *id, console).await,
+            ClientCommand::Backup(path) => backup::run(client, path, console).await,
             // These commands take several requests, each of which has the whole timeout.
             ClientCommand::Init
             | ClientCommand::Add(..)
@@ -213,7 +219,6 @@ async fn try_execute(
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Users(_, command) => users::run(client, name, command).await?,
-        ClientCommand::Status { shows_details } => status::status(client, timeout, *shows_details).await,
         ClientCommand::Init => init(client).await?,
         ClientCommand::Members => members(client.cluster().members().await?),
         ClientCommand::Add(id, address) => {
@@ -233,10 +238,6 @@ async fn try_execute(
             client.cluster().operator().transfer_leadership(*id).await?;
             CommandOutput::ok(name, format!("server {id} leads"), json!({}))
         }
-        ClientCommand::Stoppable(id) => {
-            client.cluster().operator().check_stoppable(*id).await?;
-            CommandOutput::ok(name, format!("server {id} may be stopped now"), json!({}))
-        }
         ClientCommand::Activate(version) => {
             client.cluster().operator().activate(*version).await?;
             // A higher one may be active already.
@@ -254,8 +255,11 @@ async fn try_execute(
         ClientCommand::Snapshot => each_server::snapshot(client, timeout).await?,
         ClientCommand::Scrub => each_server::scrub(client, timeout).await?,
         ClientCommand::Hash => each_server::hash(client, timeout).await?,
-        ClientCommand::Backup(path) => backup::to_file(client, path).await?,
         ClientCommand::Scan { .. }
+        | ClientCommand::Status { .. }
+        | ClientCommand::Groups
+        | ClientCommand::Stoppable(_)
+        | ClientCommand::Backup(_)
         | ClientCommand::History(Some(_))
         | ClientCommand::Watch { .. }
         | ClientCommand::Lock(_)
@@ -319,6 +323,15 @@ fn with_timeout(client: &KvClient, timeout: Duration) -> KvClient {
     // A connection gets half the time of an attempt.
     client.cluster().set_timeouts(timeout, timeout.saturating_mul(2));
     client
+}
+
+async fn stoppable(client: &mut KvClient, id: NodeId, console: Console) -> CommandResult {
+    if console.covers_hosts && client.cluster().operator().has_hosts().await? {
+        hosts::check_stoppable(client, id).await?;
+    } else {
+        client.cluster().operator().check_stoppable(id).await?;
+    }
+    Ok(CommandOutput::ok("stoppable", format!("server {id} may be stopped now"), json!({})))
 }
 
 async fn init(client: &mut KvClient) -> CommandResult {

@@ -11,6 +11,7 @@
 //! been read back and verified, and a restore verifies it again before it opens the storage. `backup/file.rs` has the
 //! format and the checks, `backup/info.rs` reads it without a server, and `handle/restore.rs` restores it.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Seek as _, Write};
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ use crate::executor::Executor;
 use crate::system;
 use crate::threads::{new_runtime, outside_runtime};
 
+pub(crate) mod directory;
 pub(crate) mod file;
 pub(crate) mod info;
 
@@ -173,6 +175,14 @@ pub enum BackupError {
         .0.last
     )]
     MayBeOld(Box<BackupInfo>),
+    /// The backup of many groups lacks some of them, or has files that may be old.
+    #[error("{}", directory::describe(.failed, .kept_in.as_deref()))]
+    Groups {
+        /// The error of each such group.
+        failed: BTreeMap<GroupId, BackupError>,
+        /// The directory with the files that were saved, if there are any.
+        kept_in: Option<PathBuf>,
+    },
 }
 
 /// A backup under a temporary name. Dropping this deletes the file, unless it has been renamed.
@@ -206,11 +216,15 @@ pub(crate) async fn save(mut source: impl BackupSource, path: PathBuf) -> Result
     // Reserves the name, because a rename would replace a file that was created meanwhile.
     create_private(&path)?;
     std::fs::rename(&incomplete.0, &path)?;
-
-    // The new name is durable only after a sync of the directory. The parent of a bare file name is an empty path.
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    system::sync_dir(parent.unwrap_or(Path::new(".")))?;
+    sync_parent(&path)?;
     unless_old(info)
+}
+
+/// Makes a new name durable.
+fn sync_parent(path: &Path) -> io::Result<()> {
+    // The parent of a bare file name is an empty path.
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    system::sync_dir(parent.unwrap_or(Path::new(".")))
 }
 
 /// Writes a whole backup into the empty `file`. Begins again if the source fails during the copy, up to `ATTEMPTS_MAX`

@@ -127,6 +127,10 @@ impl EventLoop {
             let address = self.host.options.listed_address(response.to);
             self.context.transport.borrow_mut().respond(group, response, address);
         }
+        for ping in self.work.pings.drain(..) {
+            // Fails if the caller has given up.
+            let _ = ping.send(());
+        }
     }
 
     /// Counts a tick, marks the groups that need it as ready, and does the periodic work of the host.
@@ -160,11 +164,14 @@ impl EventLoop {
         if is_time_for(RESPONSE_PEERS_MAX_AGE) {
             self.context.transport.borrow_mut().keep_peers_of(|group| self.groups.contains_key(&group));
         }
+        if is_time_for(options.election_timeout) {
+            self.host.groups().expire_missing();
+        }
         if *kind == HostKind::ManyGroups && is_time_for(REPORT_INTERVAL) {
             let status = self.host.status();
             if status != self.reported {
+                status.report(&self.reported);
                 self.reported = status;
-                self.reported.report();
             }
         }
     }

@@ -223,6 +223,7 @@ impl RaftOptions {
         config.is_initial_member = !self.join;
         // A server that isn't listed can't create a cluster either.
         config.joins_after_loss = self.joins_after_loss || self.listed_address(self.id).is_none();
+        config.is_hosted = self.group_members.is_some();
         config.discovery_ticks = self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS);
         config.waits_for_all_members = self.waits_for_all_members;
         config.assume_stopped.clone_from(&self.assume_stopped);

@@ -116,6 +116,14 @@ pub trait HostStorage: Send + Sync + 'static {
     /// data or the fact of the deletion, because the group could otherwise be created a second time. May block, and may
     /// be repeated after an error.
     fn delete(&self, id: GroupId) -> Result<(), Cause>;
+
+    /// Durably removes the record that [`delete`](Self::delete) has just made, and returns `true`. The host calls this
+    /// for a group that has never begun, so that its id can be used again. May block. Default: keeps the record, and
+    /// returns `false`.
+    fn forget_deleted(&self, id: GroupId) -> Result<bool, Cause> {
+        let _ = id;
+        Ok(false)
+    }
 }
 
 /// The groups in a [`HostStorage`].
@@ -124,7 +132,7 @@ pub trait HostStorage: Send + Sync + 'static {
 pub struct StoredGroups {
     /// The groups that have a storage.
     pub stored: BTreeSet<GroupId>,
-    /// All groups that were ever deleted, also if they have a storage again.
+    /// All groups that have a record of a delete, also if they have a storage again.
     pub deleted: BTreeSet<GroupId>,
     /// The last text that [`store_type`](HostStorage::store_type) has received for each group.
     pub types: BTreeMap<GroupId, String>,

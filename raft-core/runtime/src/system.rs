@@ -1,7 +1,7 @@
 //! Everything in this crate that differs between operating systems: two clocks that `std` does not offer, and the file
 //! of a backup.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -41,6 +41,15 @@ pub(crate) fn private_file() -> OpenOptions {
         unix => std::os::unix::fs::OpenOptionsExt::mode(&mut File::options(), 0o600).clone(),
         windows => File::options(),
     }
+}
+
+/// Like [`private_file`], for a new directory.
+pub(crate) fn private_dir() -> DirBuilder {
+    #[cfg_attr(windows, expect(unused_mut))]
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder
 }
 
 /// Makes the names in a directory durable.

@@ -13,21 +13,28 @@
 //!    opens one.
 //! 2. The host answers the greetings for a closed or deleted group ([`cannot_greet`]). Empty servers then create no
 //!    group.
-//! 3. A group that is or was stored cannot be created. Otherwise two former members could create it again.
+//! 3. A group that is or was stored cannot be created. Otherwise two former members could create it again. So a delete
+//!    leaves a *mark*, unless the disk [was never used](is_unused): no cluster can have begun with such a disk, and the
+//!    group may need other initial members.
 
 use alloc::collections::BTreeMap;
 
 use crate::host::stop_probe::answer_probe;
+use crate::traits::storage::Storage;
 use crate::types::message::Message;
 use crate::types::message::recovery::Content;
-use crate::types::{GroupId, Term};
+use crate::types::{GroupId, LogIndex, NodeId, Term};
 
 /// All groups that a host has or had. `G` is the caller's state of an open group.
 #[derive(Debug)]
 pub struct Groups<G> {
+    /// The id of the host.
+    id: NodeId,
     open: BTreeMap<GroupId, G>,
     /// Has an entry for each open, closed and deleted group.
     lifecycles: BTreeMap<GroupId, GroupLifecycle>,
+    /// The [missing](Self::missing) groups, each with the election timeouts since the last message of its leader.
+    missing: BTreeMap<GroupId, u32>,
 }
 
 /// The facts that decide whether a group may be created, opened or deleted.
@@ -39,7 +46,7 @@ struct GroupLifecycle {
     is_removed: bool,
     /// A delete has begun, and is not durable yet. The group cannot be opened, because its data may be partly gone.
     is_deleting: bool,
-    /// The group was deleted at some time. This stays set if it is opened again, so that it is never created again.
+    /// A delete of the group has left a mark. This stays set if it is opened again, so that it is never created again.
     was_deleted: bool,
 }
 
@@ -90,9 +97,13 @@ pub enum GroupError {
 }
 
 impl<G> Groups<G> {
-    /// Begins with the groups that a host finds at its start, none of which is open. A group that has joined again
+    /// Begins with the groups that host `id` finds at its start, none of which is open. A group that has joined again
     /// after a delete is in both lists.
-    pub fn new(stored: impl IntoIterator<Item = GroupId>, deleted: impl IntoIterator<Item = GroupId>) -> Self {
+    pub fn new(
+        id: NodeId,
+        stored: impl IntoIterator<Item = GroupId>,
+        deleted: impl IntoIterator<Item = GroupId>,
+    ) -> Self {
         let mut lifecycles = BTreeMap::<GroupId, GroupLifecycle>::new();
         for group in stored {
             lifecycles.entry(group).or_default().is_stored = true;
@@ -100,7 +111,7 @@ impl<G> Groups<G> {
         for group in deleted {
             lifecycles.entry(group).or_default().was_deleted = true;
         }
-        Self { open: BTreeMap::new(), lifecycles }
+        Self { id, open: BTreeMap::new(), lifecycles, missing: BTreeMap::new() }
     }
 
     /// Returns the destination of a message that has arrived for `group`.
@@ -114,6 +125,15 @@ impl<G> Groups<G> {
             self.lifecycles.get(&group).is_some_and(|lifecycle| lifecycle.is_stored || lifecycle.was_deleted);
         if has_existed && let Some(response) = cannot_greet(message) {
             return Route::Respond(response);
+        }
+
+        // Only a leader is sure to have the current members. Greetings prove nothing, because they go to every listed
+        // server.
+        let names_own_disk =
+            message.to == self.id && message.body.is_from_leader() && message.to_incarnation.is_known();
+        let has_room = self.missing.len() < MISSING_MAX || self.missing.contains_key(&group);
+        if names_own_disk && !has_existed && has_room {
+            self.missing.insert(group, 0);
         }
 
         // A host that restores the group waits until this one confirms that it does not run it.
@@ -141,6 +161,7 @@ impl<G> Groups<G> {
 
         // The server may be added to the group again, so an earlier removal no longer allows a delete.
         self.lifecycles.entry(group).or_default().is_removed = false;
+        self.missing.remove(&group);
         self.open.insert(group, state);
         Ok(())
     }
@@ -162,8 +183,14 @@ impl<G> Groups<G> {
         self.lifecycles.entry(group).and_modify(|lifecycle| lifecycle.is_removed = true);
     }
 
-    /// Begins or repeats a delete. The caller then closes the group, deletes its data, and calls
-    /// [`finish_delete`](Self::finish_delete).
+    /// Whether a [removal](Self::record_removal) is recorded.
+    #[must_use]
+    pub fn is_removed(&self, group: GroupId) -> bool {
+        self.lifecycles.get(&group).is_some_and(|lifecycle| lifecycle.is_removed)
+    }
+
+    /// Begins or repeats a delete. The caller then closes the group, asks whether it [needs a mark](Self::decide_mark),
+    /// deletes its data, and calls [`finish_delete`](Self::finish_delete).
     ///
     /// # Errors
     /// The host does not have the group, or no [removal](Self::record_removal) is recorded and the delete is not
@@ -184,12 +211,34 @@ impl<G> Groups<G> {
         Ok(())
     }
 
-    /// Records that a delete is durable.
-    pub fn finish_delete(&mut self, group: GroupId) {
-        self.lifecycles.insert(group, GroupLifecycle { was_deleted: true, ..GroupLifecycle::default() });
+    /// Returns whether the delete of a closed group must leave a mark. `is_disk_unused` is the result of [`is_unused`].
+    /// The decision for a mark is final, because a repeated delete may find the data gone.
+    pub fn decide_mark(&mut self, group: GroupId, is_disk_unused: bool) -> bool {
+        let lifecycle = self.lifecycles.entry(group).or_default();
+        lifecycle.was_deleted |= !is_disk_unused;
+        lifecycle.was_deleted
     }
 
-    /// Whether the group was ever deleted on this host.
+    /// Records that a delete is durable, and whether the storage has a mark for it.
+    pub fn finish_delete(&mut self, group: GroupId, has_mark: bool) {
+        self.lifecycles.insert(group, GroupLifecycle { was_deleted: has_mark, ..GroupLifecycle::default() });
+    }
+
+    /// The groups whose leaders count this host as a member, although it has neither stored nor deleted them. It has
+    /// probably lost its disk.
+    pub fn missing(&self) -> impl Iterator<Item = GroupId> {
+        self.missing.keys().copied()
+    }
+
+    /// Forgets the missing groups whose leaders no longer send messages. Call it once per election timeout.
+    pub fn expire_missing(&mut self) {
+        self.missing.retain(|_, timeouts| {
+            *timeouts += 1;
+            *timeouts < MISSING_TIMEOUTS
+        });
+    }
+
+    /// Whether a delete of the group has left a mark on this host.
     #[must_use]
     pub fn was_deleted(&self, group: GroupId) -> bool {
         self.lifecycles.get(&group).is_some_and(|lifecycle| lifecycle.was_deleted)
@@ -229,3 +278,19 @@ pub fn cannot_greet(message: &Message) -> Option<Message> {
     // The host has neither a term nor the id of a running recovery, so both are 0.
     Some(Message::new(message.to, message.from, Term(0), Content::GroupClosed.into_body(0)))
 }
+
+/// Whether this storage has no promise, no lineage and no entry, so that no cluster can depend on it. A storage that
+/// can't be read counts as used.
+#[must_use]
+pub fn is_unused(storage: &impl Storage) -> bool {
+    // A promise is stored in place of the lineage.
+    let is_blank = storage.hard_state().is_ok_and(|state| state.current_term == Term(0) && !state.lineage.is_known());
+    is_blank && storage.last_index() == LogIndex(0)
+}
+
+/// The limit of missing groups, so that messages with ever new ids can't fill the memory. Once the application has
+/// opened these, the next ones appear.
+const MISSING_MAX: usize = 4096;
+
+/// A group stays missing for up to this number of election timeouts after a message, which bridges an election.
+const MISSING_TIMEOUTS: u32 = 5;

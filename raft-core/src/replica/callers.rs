@@ -13,7 +13,7 @@ use core::time::Duration;
 
 use slab::Slab;
 
-use super::request::{Deadline, Outcome, Reply, RequestId};
+use super::request::{Deadline, Outcome, REMOVED, Reply, RequestId};
 use crate::node::Node;
 use crate::replica::effects::Effects;
 use crate::traits::storage::Storage;
@@ -325,6 +325,7 @@ impl Callers {
                     outcome,
                     Outcome::Readable { .. }
                         | Outcome::Refused(Refusal::Halted | Refusal::Panicked { .. } | Refusal::StatesDiffer { .. })
+                        | Outcome::Refused(REMOVED)
                 );
                 for read in reads {
                     if is_final || read.deadline.needs_leader {

@@ -10,7 +10,7 @@ use super::callers::{Caller, Clients, Condition};
 use super::chunks::SnapshotRequest;
 use super::founding;
 use super::request::{Deadline, Operation, RequestId};
-use super::request::{Outcome, Reply};
+use super::request::{Outcome, REMOVED, Reply};
 use super::stop::StopKind;
 use super::{Replica, Task};
 use crate::traits::state_machine::CommandNeeds;
@@ -229,7 +229,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn read(&mut self, request: RequestId) {
         // A server that is blocked after a panic cannot catch up, and a disputed state may be wrong. The node
         // itself refuses the read of a halted server.
-        let refusal = self.machine.refusal(&self.node).filter(|_| !self.node.is_halted());
+        let has_left = self.members.has_left(&self.node);
+        let refusal = self.machine.refusal(&self.node).or(has_left.then_some(REMOVED));
+        let refusal = refusal.filter(|_| !self.node.is_halted());
         if let Some(refusal) = refusal.or_else(|| self.reads.begin(request, &mut self.effects).err()) {
             self.end_read(Some(Reply { request, outcome: Outcome::Refused(refusal) }));
         }

@@ -194,7 +194,7 @@ impl Members {
         let is_fit_to_lead = is_fit && !self.awaits_former_vote(node) && is_voter();
         self.tick_preference(node, is_fit_to_lead, effects);
         if !self.stop_checks.is_empty() {
-            let peers = self.addresses.peer_ids(node, self.is_rejoining(node));
+            let peers = self.addresses.peer_ids(node, self.asks_listed_servers(node));
             self.stop_checks.tick(node, peers, self.is_healthy(node, fitness), effects);
         }
 
@@ -219,6 +219,9 @@ impl Members {
         server: NodeId,
         effects: &mut Effects,
     ) {
+        if server == node.id() && self.has_left(node) {
+            return effects.reply(request, Outcome::Done);
+        }
         self.stop_checks.begin(node, request, server, effects);
     }
 
@@ -318,9 +321,10 @@ impl Members {
     /// Sends a request to the leader, which may be this server. A server without one asks all peers.
     fn send_to_leader(&self, node: &Node<impl Storage>, request: &Content, effects: &mut Effects) {
         let id = node.id();
-        let receivers = node
-            .leader()
-            .map_or_else(|| self.addresses.peer_ids(node, self.is_rejoining(node)), |leader| Vec::from([leader]));
+        let receivers = node.leader().map_or_else(
+            || self.addresses.peer_ids(node, self.asks_listed_servers(node)),
+            |leader| Vec::from([leader]),
+        );
         for to in receivers {
             effects.send_with_address(to, id, request.clone());
         }
@@ -397,20 +401,26 @@ impl Members {
 
 // The addresses, and the messages that need them.
 impl Members {
+    /// Whether the leader may be a server that this one only has in its list. An empty log names no members, and an old
+    /// one may name only servers that have left since.
+    fn asks_listed_servers(&self, node: &Node<impl Storage>) -> bool {
+        self.is_rejoining(node) || (self.removal.has_asked() && node.leader().is_none())
+    }
+
     /// The addresses of all other servers to which this one may send.
     pub(super) fn peers(&self, node: &Node<impl Storage>) -> BTreeMap<NodeId, PeerAddress> {
-        self.addresses.peers(node, self.is_rejoining(node))
+        self.addresses.peers(node, self.asks_listed_servers(node))
     }
 
     /// Gives the transport its first peers.
     pub(super) fn set_initial_peers(&mut self, node: &Node<impl Storage>, transport: &mut impl Transport) {
-        self.addresses.set_initial_peers(node, self.is_rejoining(node), transport);
+        self.addresses.set_initial_peers(node, self.asks_listed_servers(node), transport);
     }
 
     /// Passes a message to the transport, which first gets the addresses of new peers.
     #[inline]
     pub(super) fn send(&mut self, node: &Node<impl Storage>, message: Message, transport: &mut impl Transport) {
-        self.addresses.send(node, message, self.is_rejoining(node), transport);
+        self.addresses.send(node, message, self.asks_listed_servers(node), transport);
     }
 
     /// Sends a cluster message at once. Like a greeting, it has no term and promises nothing, so it waits for no write.
@@ -434,7 +444,7 @@ impl Members {
 
     /// Lets the transport send its messages, and then updates its peers.
     pub(super) fn flush(&mut self, node: &Node<impl Storage>, transport: &mut impl Transport) {
-        self.addresses.flush(node, self.is_rejoining(node), transport);
+        self.addresses.flush(node, self.asks_listed_servers(node), transport);
     }
 
     /// Records this server's list of addresses once it `is_ready`, and stores the address book.

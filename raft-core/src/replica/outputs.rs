@@ -31,7 +31,7 @@ pub struct LoopStatus {
     pub state_updates: u64,
     /// For how many ticks only the timers in the status have changed. `None` unless that makes the group idle.
     pub idle_ticks: Option<u64>,
-    /// Whether a leader has confirmed that this server is no longer a member. Unlike
+    /// Whether a leader has confirmed that this server is not a member. Unlike
     /// [`is_removed`](super::Replica::is_removed), this leaves an operator no time to add it again.
     pub may_be_deleted: bool,
     /// Whether the state machine provides [its own state for backups](crate::StateMachine::backup).

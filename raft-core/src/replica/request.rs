@@ -19,6 +19,7 @@ use crate::types::error::{Obstacle, Refusal};
 use crate::types::founding::InitRefusal;
 use crate::types::message::cluster_request::ClusterRequest;
 use crate::types::quorum::Configuration;
+use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId, Term};
 
 /// Limits of a [`Replica`](crate::Replica). All sizes are in bytes.
@@ -240,3 +241,6 @@ const MESSAGE_MARGIN_BYTES: usize = 960 << 10;
 
 /// A wait without a timeout of its own ends after this time without progress.
 pub const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// The refusal for the clients of a server that was removed.
+pub(super) const REMOVED: Refusal = Refusal::Unavailable(Readiness::NoMember);

@@ -65,7 +65,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             unix_time: self.clocks.unix_time(),
             state_updates: self.machine.facts().updates,
             idle_ticks: self.hosting.idle_ticks(),
-            may_be_deleted: self.members.may_be_deleted(),
+            may_be_deleted: self.members.may_be_deleted(&self.node),
             has_backup_state: self.machine.facts().has_backup_state,
             has_frozen_state: self.snapshots.has_work() || self.machine.is_frozen_for_backup(),
         }
@@ -151,6 +151,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub const fn is_removed(&self) -> bool {
         self.members.is_removed()
+    }
+
+    /// Whether this server was a member and no longer is, so that it refuses reads and writes. It may still be added
+    /// again.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_left(&self) -> bool {
+        self.members.has_left(&self.node)
+    }
+
+    /// Whether this server is empty, has no leader, and founds no cluster by itself. It may have to be added first.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn waits_to_join(&self) -> bool {
+        let joins = self.node.is_empty() && self.node.hard_state().has_joined && self.node.leader().is_none();
+        joins || self.members.is_outsider(&self.node)
     }
 
     /// Whether another disk responds as the member with this server's id, by the last response of a leader of its

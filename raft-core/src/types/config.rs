@@ -87,6 +87,10 @@ pub struct Config {
     /// may then grow although it lists only itself. Default: `false`.
     #[doc(hidden)]
     pub joins_after_loss: bool,
+    /// Whether this is one group of a host. [`addresses`](Self::addresses) then lists hosts rather than the group's
+    /// members, and a replica that joins takes part in the founding that an initial member proposes. Default: `false`.
+    #[doc(hidden)]
+    pub is_hosted: bool,
     /// The membership to which this server returns with a new disk: the argument of its
     /// [reset](crate::storage::DamagedStorage::reset), or the last
     /// [`former_membership`](crate::Replica::former_membership) of the previous run. Such a server is not an initial
@@ -188,6 +192,7 @@ impl Config {
             group: GroupId(0),
             is_initial_member: true,
             joins_after_loss: false,
+            is_hosted: false,
             rejoin: None,
             was_deleted: false,
             addresses: BTreeMap::new(),

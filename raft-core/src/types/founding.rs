@@ -42,7 +42,7 @@ pub enum ListSource {
     InitialMembers,
     /// They are the list of a server that has received `init`.
     InitWithOwnList,
-    /// The caller of `init` has supplied them, together with their addresses.
+    /// The caller of `init`, or of a host's `create`, has supplied them together with their addresses.
     InitWithCallersList,
 }
 

@@ -137,6 +137,6 @@ pub(crate) const NO_QUERIES: &[u8] = &[0xc1, 0xc1, 0xc1, 0xc1];
 
 /// The size limit of an encoded answer, an initial state, and a reply in a session or the command digest. Those replies
 /// are replicated state, so the limit must be the same in every release, and can't be an option.
-pub(crate) const ENCODED_BYTES_MAX: usize = 2 << 20;
+pub const ENCODED_BYTES_MAX: usize = 2 << 20;
 
 const TOO_LARGE: &str = "it is larger than 2 MiB";

@@ -21,7 +21,7 @@ use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::{ServerStatus, has_sound_log};
 
 /// A remote cluster as the source of a backup.
-struct RemoteSource {
+pub(super) struct RemoteSource {
     /// Has the role of an operator.
     client: Client,
     /// The server from which this attempt reads. It has no meaning until an attempt has begun.
@@ -73,7 +73,7 @@ impl Client {
 }
 
 impl RemoteSource {
-    fn new(client: &Client) -> Self {
+    pub(super) fn new(client: &Client) -> Self {
         Self { client: client.operator(), server: NodeId(0), copied_bytes: 0, cut: None }
     }
 

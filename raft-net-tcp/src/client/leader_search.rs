@@ -97,6 +97,7 @@ impl Client {
                 return Err(search.final_error());
             }
             search.begin_attempt(server, now);
+            let had_denied_group = search.without_group.contains(&server);
 
             // A client with an address without an id may not reach the leader directly. It asks a follower to forward
             // the command, instead of naming the leader.
@@ -115,16 +116,8 @@ impl Client {
             }
             let reached = result.as_ref().map_or(server, |(reached, _)| *reached);
             match result.map(|(_, response)| response) {
-                // The server has executed the request. The caller interprets a change that is not complete.
-                Ok(
-                    done @ (ResponseBody::Applied { .. }
-                    | ResponseBody::Answered { .. }
-                    | ResponseBody::Changed(_)
-                    | ResponseBody::ChangeTimedOut(_)
-                    | ResponseBody::ChangeInterrupted
-                    | ResponseBody::Blocked(_)
-                    | ResponseBody::Done),
-                ) => {
+                // The caller interprets a change that is not complete.
+                Ok(done) if is_executed(&done) => {
                     // If the address without an id has just failed, the next request stays with the server that works.
                     if !search.failed.contains(&Self::ANY_SERVER) {
                         self.leave_tunnel(server);
@@ -142,7 +135,10 @@ impl Client {
                 // unless it only reads.
                 Ok(_) | Err(AttemptError::NoResponse) => {
                     search.attempt_timeout = search.attempt_timeout.saturating_mul(2);
-                    let is_read_only = matches!(body, RequestBody::Query(_) | RequestBody::CheckStoppable { .. });
+                    let is_read_only = matches!(
+                        body,
+                        RequestBody::Query(_) | RequestBody::CheckStoppable { .. } | RequestBody::Status
+                    );
                     search.outcome_unknown |= !is_read_only;
                     search.last_error = ClientError::Timeout { unknown: false };
                     if search.outcome_unknown && delivery == Delivery::AtMostOnce {
@@ -151,27 +147,36 @@ impl Client {
                 }
                 Err(AttemptError::NotSent(error)) => {
                     search.on_not_sent(server, &error)?;
-                    self.check_group_exists(server, &error, search)?;
+                    self.check_group_exists(server, &body, &error, search)?;
                 }
             }
 
             self.move_on_from(server, search);
             search.log_long_wait();
             // The first server may have been the leader. If it has stopped, the others are already electing a new one.
-            if std::mem::replace(&mut search.has_moved_on, true) {
+            // And many hosts may lack the group, so pausing after each of them could use up the time.
+            let is_new_denial = !had_denied_group && search.without_group.contains(&server);
+            if !is_new_denial && std::mem::replace(&mut search.has_moved_on, true) {
                 search.pause().await;
             }
         }
     }
 
     /// Fails once all servers have denied that they have the group, so that a wrong id is reported before the deadline.
+    /// A request for a status needs no particular server, so the first denial is its result.
     fn check_group_exists(
         &self,
         server: NodeId,
+        body: &RequestBody<'_>,
         error: &HandshakeError,
         search: &mut LeaderSearch,
     ) -> Result<(), ClientError> {
-        let HandshakeError::Refused(refusal @ HandshakeRefusal::UnknownGroup { .. }) = *error else { return Ok(()) };
+        let HandshakeError::Refused(refusal) = *error else { return Ok(()) };
+        if refusal.is_about_group() && *body == RequestBody::Status {
+            return Err(ClientError::Rejected { server, refusal });
+        } else if !matches!(refusal, HandshakeRefusal::UnknownGroup { .. }) {
+            return Ok(());
+        }
         search.without_group.insert(server);
 
         // An address without an id may lead to any number of further servers.
@@ -463,6 +468,21 @@ impl LeaderSearch {
     pub(super) fn unless_unknown(&self, error: ClientError) -> ClientError {
         if self.outcome_unknown { ClientError::Timeout { unknown: true } } else { error }
     }
+}
+
+/// Whether this response ends the search, because its server has executed the request.
+const fn is_executed(response: &ResponseBody) -> bool {
+    matches!(
+        response,
+        ResponseBody::Applied { .. }
+            | ResponseBody::Answered { .. }
+            | ResponseBody::Changed(_)
+            | ResponseBody::ChangeTimedOut(_)
+            | ResponseBody::ChangeInterrupted
+            | ResponseBody::Blocked(_)
+            | ResponseBody::Status(_)
+            | ResponseBody::Done
+    )
 }
 
 /// A request logs its reason for waiting after this time. With the default timeouts, a normal election ends sooner.

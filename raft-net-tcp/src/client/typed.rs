@@ -56,9 +56,7 @@ impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwne
     /// until this client's next write. `ReplyLost` counts as unknown too, although its command was certainly applied.
     pub async fn write(&mut self, command: &A::Command) -> Result<A::Reply, ClientError> {
         let command = raft_typed::encode_command(command).map_err(malformed)?;
-        let reply = self.client.write(&command).await?.value;
-        // The command was applied, so this error must count as unknown. `Malformed` does not, and would invite a retry.
-        raft_typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
+        decode_reply(&self.client.write(&command).await?.value)
     }
 
     /// Answers a query from a state that has every write which was complete when the read began. It fails unless `Q` is
@@ -83,6 +81,11 @@ impl<A> From<Client> for RaftClient<A> {
     }
 }
 
-fn malformed(error: TypedError) -> ClientError {
+pub(super) fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<R, ClientError> {
+    // The command was applied, so this error must count as unknown. `Malformed` does not, and would invite a retry.
+    raft_typed::decode(reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
+}
+
+pub(super) fn malformed(error: TypedError) -> ClientError {
     ClientError::Malformed { what: error.to_string() }
 }

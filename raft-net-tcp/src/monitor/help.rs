@@ -41,6 +41,7 @@ const GAUGES: &[(&str, &str)] = &[
     ("raft_follower_lag", "How many of this leader's entries the follower is missing."),
     ("raft_growth_is_refused", "1 if writes that add data are being refused, for any reason."),
     ("raft_host_led_groups", "The number of groups that this host leads."),
+    ("raft_host_missing_groups", "The number of groups that count this host as a member, but that it doesn't have."),
     ("raft_host_open_groups", "The number of groups that are open on this host."),
     ("raft_host_unready_groups", "The number of groups on this host that aren't ready."),
     ("raft_log_durable_index", "The index of the last entry that is durable on this server's disk."),

@@ -110,6 +110,7 @@ impl Endpoint {
             }
             // Our hello names this process, which is all that a probe asks for.
             Ok(PeerIdentity::Probe) => handshake::send(&mut socket, FrameKind::Hello, &response).await?,
+            Ok(PeerIdentity::Host(request)) => return self.serve_host_request(request, socket, response).await,
             Ok(PeerIdentity::Client(client)) => {
                 // A cut link delays the response until it is restored, so that the client tries its other routes.
                 while self.tcp.is_cut(client.link) {

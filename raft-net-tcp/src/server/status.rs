@@ -37,6 +37,7 @@ impl TcpState {
             disk: status.incarnation,
             recorded_disks: members.members().into_iter().map(|id| (id, members.incarnation(id))).collect(),
             sync_time,
+            is_host: Some(inbox.host().has_many_groups()),
         };
         let mut remarks = remarks(&status, details.quota_bytes);
         remarks.extend(missing_addresses(&status, inbox.options()));

@@ -29,6 +29,7 @@ use crate::link::Link;
 use crate::streams::Streams;
 use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::wire::host::HostRequest;
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
 ///
@@ -75,6 +76,9 @@ pub enum Role {
     Tunnel(NodeId),
     /// A server that only asks which process listens at this address. The connection ends after the handshake.
     Probe,
+    /// A client with one request about the whole host. The connection ends after its response. Release 0.5.0 refuses
+    /// this hello as invalid.
+    Host(HostRequest),
 }
 
 /// Reasons to refuse a connection.
@@ -178,6 +182,13 @@ pub enum HandshakeError {
     Io(#[from] io::Error),
 }
 
+impl HandshakeRefusal {
+    /// Whether the server doesn't run the client's group.
+    pub(crate) const fn is_about_group(self) -> bool {
+        matches!(self, Self::UnknownGroup { .. } | Self::ClosedGroup { .. })
+    }
+}
+
 impl HandshakeError {
     /// Whether no process listens at the address.
     pub(crate) fn is_port_closed(&self) -> bool {
@@ -217,6 +228,7 @@ pub(crate) struct HandshakePolicy {
 pub(crate) enum PeerIdentity {
     Server(NodeId, Lane),
     Probe,
+    Host(HostRequest),
     Client(ClientIdentity),
 }
 
@@ -262,7 +274,9 @@ impl HandshakePolicy {
         // balancer.
         let is_receiver = match hello.role {
             Role::Server | Role::Control | Role::Probe => hello.receiver == Some(this),
-            Role::Client | Role::Admin | Role::Tunnel(_) => hello.receiver.is_none_or(|receiver| receiver == this),
+            Role::Client | Role::Admin | Role::Tunnel(_) | Role::Host(_) => {
+                hello.receiver.is_none_or(|receiver| receiver == this)
+            }
         };
         if !is_receiver {
             return Err(HandshakeRefusal::NotForMe { this });
@@ -279,6 +293,7 @@ impl HandshakePolicy {
                 fingerprint: certificate.map(|it| it.fingerprint),
             })),
             Role::Probe => Ok(PeerIdentity::Probe),
+            Role::Host(request) => Ok(PeerIdentity::Host(request)),
             Role::Server | Role::Control => {
                 let lane = if hello.role == Role::Control { Lane::Control } else { Lane::Main };
                 // Any other server id is accepted, member or not, because our configuration may be outdated.
@@ -311,9 +326,9 @@ impl CertificateOwner {
     pub(crate) fn allows(self, hello: &Hello) -> bool {
         match (self, hello.role) {
             (Self::Server(id), Role::Server | Role::Control | Role::Probe) => hello.sender == id.0,
-            (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,
+            (Self::Client(id), Role::Client | Role::Tunnel(_) | Role::Host(HostRequest::Groups)) => hello.sender == id,
             // Servers and operators may act as any client.
-            (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_)) => true,
+            (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_) | Role::Host(_)) => true,
             (Self::Operator | Self::Client(_), _) => false,
         }
     }

@@ -13,6 +13,7 @@ use raft_core::storage::SnapshotChunk;
 use raft_core::{Digest, Entry, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
+use super::host::HostGroups;
 use super::status::{ServerStatus, named_fields};
 
 /// A client's request.
@@ -184,6 +185,9 @@ pub enum ResponseBody {
     /// The current status.
     #[serde(with = "named_fields")]
     Status(Box<ServerStatus>),
+    /// The groups of the host.
+    #[serde(with = "named_fields")]
+    Groups(Box<HostGroups>),
 }
 
 impl ResponseBody {

@@ -117,6 +117,8 @@ pub struct ServerDetails {
     /// The median time that its disk has needed for the last writes of the log, each with its sync. `None` before the
     /// first one, and for another storage than the block log.
     pub sync_time: Option<Duration>,
+    /// Whether it's a [`Host`](crate::Host), which may run other groups too. `None` if its release doesn't say.
+    pub is_host: Option<bool>,
 }
 
 impl ServerStatus {
@@ -206,6 +208,7 @@ mod tests {
                 disk: Incarnation(25),
                 recorded_disks: [(NodeId(1), Incarnation(26))].into(),
                 sync_time: Some(Duration::from_micros(900)),
+                is_host: Some(true),
             }),
         }
     }

@@ -137,3 +137,26 @@ async fn m11_a_host_returns_at_a_new_address_in_all_its_groups() {
     };
     assert_eq!(tokio::join!(write(1), write(2)), (2, 2));
 }
+
+#[tokio::test]
+async fn m12_the_files_of_a_group_that_has_never_begun_leave_no_mark() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(124, &[1], &dir);
+    let hosts = start_hosts(&options).await;
+    let members = [(1, hosts[0].address().unwrap()), (2, "127.0.0.1:1")];
+    // Group 0 has its files in the host's own directory.
+    for group in [0, 7] {
+        let mark = options[0].files.dir.join(format!("deleted/{group}"));
+        hosts[0].create(group, members, Counter::default()).await.unwrap();
+        hosts[0].force_delete(group).await.unwrap();
+        assert!(!mark.exists());
+
+        assert_eq!(open(&hosts, group, &[1]).await[0].write(Add(1)).await.unwrap(), 1);
+        hosts[0].force_delete(group).await.unwrap();
+        assert_eq!(
+            std::fs::read_dir(mark).unwrap().count(),
+            0,
+            "0.5.0 takes a mark with files for an unfinished delete"
+        );
+    }
+}

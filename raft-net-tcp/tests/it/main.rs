@@ -26,6 +26,7 @@ mod leader_hints;
 mod members;
 mod network_faults;
 mod panics;
+mod routing;
 mod safe_defaults;
 mod streams;
 mod transport;

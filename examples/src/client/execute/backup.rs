@@ -7,20 +7,26 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::{BackupError, BackupInfo, ClientError};
 use serde_json::json;
 
-use super::{CommandOutput, CommandResult, CommandSource, Console, Exit};
+use super::{CommandOutput, CommandResult, CommandSource, Console, Exit, hosts};
 use crate::common::system;
 
-pub(super) async fn to_file(client: &mut KvClient, path: &str) -> CommandResult {
-    report(client.cluster().backup(Path::new(path)).await, path)
-}
-
-/// Writes the backup to standard output. Unlike other commands, this fails if the reader closes the pipe.
-pub(super) async fn to_output(client: &mut KvClient, console: Console) -> CommandResult {
+pub(super) async fn run(client: &mut KvClient, path: &str, console: Console) -> CommandResult {
     // In a script, the results of other commands would be mixed with the backup.
-    if console.source != CommandSource::Arguments || stdout().is_terminal() {
+    if path == "-" && (console.source != CommandSource::Arguments || stdout().is_terminal()) {
         let error = "- needs a pipe or a file of its own, as in: umask 077; raftkv client backup - | gzip > backup.gz";
         return Ok(CommandOutput::error("backup", error, Exit::Usage));
     }
+    if console.covers_hosts && client.cluster().operator().has_hosts().await? {
+        Ok(hosts::backup(client, path).await)
+    } else if path == "-" {
+        to_output(client).await
+    } else {
+        report(client.cluster().backup(Path::new(path)).await, path)
+    }
+}
+
+/// Writes the backup to standard output. Unlike other commands, this fails if the reader closes the pipe.
+async fn to_output(client: &mut KvClient) -> CommandResult {
     let copy = async {
         // `Stdout` would report success for a descriptor that is not open for writing.
         let output = system::stdout_file()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::status::{MemberRole, Readiness, RoleName};
 use raft_net_kv::{KvClient, KvError};
-use raft_net_tcp::{ClientError, Link, ServerStatus};
+use raft_net_tcp::{ClientError, HandshakeRefusal, Link, ServerStatus};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
@@ -36,6 +36,9 @@ pub(crate) async fn failed(client: &mut KvClient, name: &str, error: KvError) ->
             message = format!("{cause}. {outcome}");
         }
     }
+    if let KvError::Client(ClientError::Rejected { refusal: HandshakeRefusal::UnknownGroup { .. }, .. }) = error {
+        message.push_str(". The command `groups` lists them, and --group chooses one");
+    }
     CommandOutput::error(name, &message, (&error).into())
 }
 
@@ -50,6 +53,7 @@ pub(super) fn interrupted(command: &ClientCommand) -> CommandOutput {
         | ClientCommand::Users(_, UserCommand::Query(_) | UserCommand::LogIn(..))
         | ClientCommand::Status { .. }
         | ClientCommand::Members
+        | ClientCommand::Groups
         | ClientCommand::Stoppable(_) => ("Nothing was changed", Exit::Failed),
         ClientCommand::Backup(_) => ("The file appears only if the backup was complete", Exit::Unknown),
         ClientCommand::Lock(_) => ("The program is not running. The lock, if held, ends with its lease", Exit::Unknown),

@@ -1,16 +1,15 @@
 //! The command `status`, and the status of a server as text and as JSON.
 
-use std::time::Duration;
-
 use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, PendingUpgrade, Readiness};
 use raft_core::{LogIndex, NodeId};
 use raft_net_kv::KvClient;
+use raft_net_tcp::internals::is_from_host;
 use raft_net_tcp::{ClientError, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use super::failure::unavailability;
-use super::{CommandOutput, Exit, hash, unreachable, with_timeout};
+use super::{CommandOutput, Console, Exit, hash, hosts, unreachable, with_timeout};
 
 mod overview;
 mod verdict;
@@ -18,11 +17,18 @@ mod verdict;
 pub(crate) use overview::Overview;
 use verdict::Verdict;
 
-pub(super) async fn status(client: &mut KvClient, timeout: Option<Duration>, shows_details: bool) -> CommandOutput {
-    let servers = match timeout {
-        Some(timeout) => with_timeout(client, timeout).cluster().statuses().await,
-        None => client.cluster().statuses().await,
-    };
+pub(super) async fn status(client: &mut KvClient, console: Console, shows_details: bool) -> CommandOutput {
+    let mut limited = console.timeout.map(|timeout| with_timeout(client, timeout));
+    let client = limited.as_mut().unwrap_or(client);
+    let servers = client.cluster().statuses().await;
+    if console.covers_hosts && servers.iter().any(|(_, status)| is_from_host(status) == Some(true)) {
+        return hosts::status(client, shows_details).await;
+    }
+    report(servers, shows_details)
+}
+
+/// The output for the servers of one group.
+pub(super) fn report(servers: Vec<(NodeId, Result<ServerStatus, ClientError>)>, shows_details: bool) -> CommandOutput {
     if servers.iter().all(|(_, status)| status.is_err())
         && let Some(cause) = unavailability(&servers).or_else(|| first_rejection(&servers))
     {

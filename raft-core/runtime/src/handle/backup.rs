@@ -25,7 +25,7 @@ use crate::inbox::backup_snapshot::BackupSnapshot;
 use crate::inbox::server_view::ServerView;
 
 /// Reads the storage of a server through its inbox.
-struct LocalSource {
+pub(super) struct LocalSource {
     inbox: Inbox,
     snapshot: BackupSnapshot,
 }
@@ -64,7 +64,7 @@ impl Inbox {
 }
 
 impl LocalSource {
-    fn new(inbox: &Inbox) -> Self {
+    pub(super) fn new(inbox: &Inbox) -> Self {
         Self { inbox: inbox.clone(), snapshot: BackupSnapshot::default() }
     }
 

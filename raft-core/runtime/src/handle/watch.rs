@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use raft_core::error::Refusal;
 use raft_typed::Replicated;
 use tokio::sync::watch::Receiver;
 
@@ -70,7 +71,7 @@ impl<A: Replicated> Raft<A> {
 
 impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, F> {
     /// Returns the current value at the first call, and then waits until it differs from the previous one. The first
-    /// value needs a leader. It also waits while the server is repaired, or waits for a [skip](Raft::skip).
+    /// value needs a leader. It also waits while the server is empty, is repaired, or waits for a [skip](Raft::skip).
     ///
     /// A value that differs from itself, such as NaN, is returned again whenever the state may have changed.
     ///
@@ -127,6 +128,8 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
         match error {
             // These errors pass: the server is being repaired, or its state machine is busy.
             Error::NotApplied(Rejection::Recovering | Rejection::Timeout) => {}
+            // The server has no data yet, or was removed. It either gets entries or stops.
+            Error::NotApplied(Rejection::Refused(Refusal::Unavailable(_))) => {}
             // A skip can follow. Just after the panic, a read only finds a half changed state, and cannot tell that.
             Error::Stopped(error) if error.is_skippable() || matches!(error, ServerError::Panicked) => {
                 self.state.borrow().check_not_ended()?;

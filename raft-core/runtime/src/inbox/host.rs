@@ -4,6 +4,8 @@
 //! `HostShared` has the table of these groups, and the `Work` that other threads leave for the event loop. `HostInbox`
 //! is its public side, to which the transport passes received messages.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -40,6 +42,10 @@ pub(crate) struct HostShared {
     pub(crate) reconnect_check: OnceLock<ReconnectCheck>,
     /// See [`HostInbox::set_address_check`].
     address_check: OnceLock<AddressCheck>,
+    /// The last known members of the groups that have left this host, with their addresses.
+    pub(super) successors: Mutex<BTreeMap<NodeId, String>>,
+    /// See [`HostInbox::transport_state`].
+    transport_state: OnceLock<Box<dyn Any + Send + Sync>>,
     /// Take this lock before that of a group, and before `work`.
     groups: Mutex<Groups<Arc<Shared>>>,
     /// The number of open groups, which can be read without a lock. It changes only under the lock of `groups`.
@@ -84,6 +90,8 @@ pub(crate) struct Work {
     pub(crate) ready: Vec<GroupId>,
     /// The responses to send on behalf of groups that have no replica.
     pub(crate) responses: Vec<(GroupId, Message)>,
+    /// The callers of [`HostInbox::ping`].
+    pub(crate) pings: Vec<oneshot::Sender<()>>,
 }
 
 impl HostInbox {
@@ -137,6 +145,37 @@ impl HostInbox {
     #[must_use]
     pub fn options(&self) -> &RaftOptions {
         &self.0.options
+    }
+
+    /// Whether this is a [`Host`](crate::Host), rather than a server with only group 0.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_many_groups(&self) -> bool {
+        self.0.kind == HostKind::ManyGroups
+    }
+
+    /// Waits until the event loop responds. Fails if the host has stopped.
+    #[doc(hidden)]
+    pub async fn ping(&self) -> Result<(), ServerError> {
+        let (sender, pong) = oneshot::channel();
+        self.0.push(|work| {
+            // The callers that have given up must not pile up while the event loop hangs.
+            work.pings.retain(|ping| !ping.is_closed());
+            work.pings.push(sender);
+        });
+        tokio::select! {
+            biased;
+            reason = self.0.stopped() => Err(reason),
+            Ok(()) = pong => Ok(()),
+        }
+    }
+
+    /// The place for a value that the transport's crate needs to find from a [`Host`](crate::Host). It must not own a
+    /// `HostInbox`, or the host would never be freed.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn transport_state(&self) -> &OnceLock<Box<dyn Any + Send + Sync>> {
+        &self.0.transport_state
     }
 
     /// Lets the transport refuse an address that it could never dial, before that enters the log. Only the first call
@@ -223,13 +262,15 @@ impl HostShared {
         let host = Self {
             pools: Pools::new(options.id, &options.executor),
             stop_guards: StopGuards::new(options.client_thread_count()),
+            groups: Mutex::new(Groups::new(options.id, [], [])),
             options,
             kind,
             address: OnceLock::new(),
             restart_check: OnceLock::new(),
             reconnect_check: OnceLock::new(),
             address_check: OnceLock::new(),
-            groups: Mutex::new(Groups::new([], [])),
+            successors: Mutex::default(),
+            transport_state: OnceLock::new(),
             open_groups: 0.into(),
             is_stopping: false.into(),
             work: Mutex::default(),
@@ -284,9 +325,15 @@ impl HostShared {
         // A group that never had a storage has left no files, so the host must not list it as stored.
         let closed = if is_stored { groups.close(group) } else { groups.cancel_open(group) };
         let Some(shared) = closed else { return };
+        if shared.has_left.load(Relaxed) && shared.may_be_deleted.load(Relaxed) {
+            groups.record_removal(group);
+        }
         self.open_groups.fetch_sub(1, Relaxed);
         drop(groups);
 
+        if shared.has_left.load(Relaxed) {
+            self.successors.lock().extend(shared.member_addresses());
+        }
         shared.close(&reason.clone().into());
         // Handles may keep `shared` alive for long, so free the messages now.
         shared.queues().messages.take_all();

@@ -16,6 +16,7 @@ mod initial_states;
 mod latency;
 mod lost_disks;
 mod migrations;
+mod moves;
 mod network;
 mod positions;
 mod random_faults;

@@ -22,6 +22,8 @@ impl RunPlan {
                 (false, 1) if !shape.has_moves => FirstStart::ListsOnlyItself,
                 (false, _) => pick(rng, &[FirstStart::SharedDirectory, FirstStart::UnrecordedDisk]),
             };
+        } else if shape.creates_groups() && shape.voters > 1 && chance(rng, 500) {
+            shape.first_start = FirstStart::OneOpens(rng.random_range(1..=shape.voters));
         }
         if chance(rng, 400) {
             return;

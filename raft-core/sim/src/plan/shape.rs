@@ -90,6 +90,8 @@ pub enum FirstStart {
     ListsOnlyItself,
     /// The servers start from old logs, whose configuration lacks the last voter's disk.
     UnrecordedDisk,
+    /// The host with this number has missed the creation of its groups, and only opens them.
+    OneOpens(u32),
 }
 
 impl FirstStart {
@@ -117,7 +119,13 @@ impl ClusterShape {
     /// Whether the options of this server let it create a cluster by itself.
     pub(crate) const fn is_initial_member(&self, id: NodeId) -> bool {
         let others_found = matches!(self.first_start, FirstStart::OneJoins) && number_of(id) < self.voters;
-        others_found || (number_of(id) <= self.voters && !self.begins_with_init)
+        let opens = matches!(self.first_start, FirstStart::OneOpens(host) if host == number_of(id));
+        others_found || (number_of(id) <= self.voters && !self.begins_with_init && !opens)
+    }
+
+    /// Whether the groups begin as they do with a host's `create`.
+    pub(crate) const fn creates_groups(&self) -> bool {
+        self.hosting.is_some() && !self.begins_with_init
     }
 
     /// The time of the operator's first call of `init`, if the plan begins with that.

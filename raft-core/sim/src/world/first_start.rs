@@ -9,6 +9,9 @@
 //!   the cluster is founded with the lost disk ──> the server rejoins
 //!   the founding is stuck ──> the servers advise deleting all directories ──> the operator does, and they begin again
 //! ```
+//!
+//! On a host, the loss is a forced delete. The founder then creates the group again, or opens it if the delete has left a
+//! mark.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +43,10 @@ impl FoundingHistory {
     pub(super) const fn has_loss(&self) -> bool {
         self.lost.is_some()
     }
+
+    pub(super) fn has_promised(&self, disk: Incarnation) -> bool {
+        self.promises.contains_key(&disk)
+    }
 }
 
 impl<S: Storage> World<'_, S> {
@@ -51,18 +58,21 @@ impl<S: Storage> World<'_, S> {
     /// Whether a cluster could begin although this founder loses its disk now: the others are a quorum.
     pub(super) fn may_lose_founding_disk(&self, id: NodeId) -> bool {
         let shape = &self.plan.shape;
-        // After the loss of a disk, a host opens its groups instead of creating them.
-        let is_founder = number_of(id) <= shape.voters && shape.hosting.is_none();
+        let is_founder = number_of(id) <= shape.voters && (shape.hosting.is_none() || shape.creates_groups());
         self.is_founding() && is_founder && shape.voters >= 3 && self.founding.lost.is_none_or(|lost| lost == id)
     }
 
     /// Gives a stopped founder an empty disk.
-    pub(super) fn lose_founding_disk(&mut self, id: NodeId) {
+    pub(super) fn lose_founding_disk(&mut self, id: NodeId) -> Result<(), Failure> {
+        if self.plan.shape.creates_groups() {
+            self.force_delete_founder(id)?;
+        }
         self.wipe_founder(id);
         if self.founding.lost.replace(id).is_none() {
             self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::FirstStart);
         }
         *self.faults.entry("lost disk in the first start").or_default() += 1;
+        Ok(())
     }
 
     fn wipe_founder(&mut self, id: NodeId) {
@@ -104,6 +114,7 @@ impl<S: Storage> World<'_, S> {
         for id in self.plan.shape.servers() {
             self.restart(id, Time::millis(20));
             self.wipe_founder(id);
+            self.hosts.host(id).erase(self.group, false);
             self.change(id, |server| server.is_lost = false);
         }
         self.close_connections(|_| false);

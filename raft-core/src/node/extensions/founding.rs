@@ -15,6 +15,10 @@
 //! The initial member with the lowest id proposes by itself. Servers that wait to join a cluster only promise a
 //! proposal from `init`, which any one of them can receive. Term 1 has no leader, so no other entry has that term.
 //!
+//! On a host, the caller of `create` supplies the members and their addresses, so that call counts as such an `init`. A
+//! host that was down meanwhile only opens the group. Its replica promises like any other, but never proposes: it can't
+//! tell a new group from one whose data it has lost.
+//!
 //! The founders must also have the same initial state (`initial_state.rs`). A promise doesn't cover that state, so the
 //! same disks can finish the founding once the operator has corrected it.
 //!
@@ -42,6 +46,8 @@
 //! * If a named disk is lost after the proposal, the founding may never finish. Its servers can only tell that from a
 //!   cluster that has begun without them while every one of them responds as empty.
 //! * Servers that are all on new disks found a new cluster, unless a member of the old one contacts them first.
+//! * A founder that was down while the others deleted the group and created it elsewhere only learns of that from a
+//!   server that it lists. Otherwise it begins the group as soon as its initial members open it.
 
 use alloc::vec::Vec;
 
@@ -92,7 +98,11 @@ impl<S: Storage> Node<S> {
             return Err(InitRefusal::Unusable(id));
         }
 
-        let listed = if self.has_joined { self.own_list() } else { self.configurations.current().clone() };
+        let listed = match self.has_joined {
+            false => self.configurations.current().clone(),
+            true if self.config.is_hosted => Configuration::new([id]),
+            true => self.own_list(),
+        };
         let mut report = EmptyServer::new(id, disk, self.hard_state(), listed.voters().to_vec())?;
         // A crash could still undo this promise, and the disk could then make another one.
         if self.hard_state_changed || !self.gate.is_hard_state_persisted() {
@@ -123,6 +133,7 @@ impl<S: Storage> Node<S> {
         self.report_empty()?;
         let (members, source) = match members {
             Some(members) => (members.clone(), ListSource::InitWithCallersList),
+            None if self.config.is_hosted => (self.own_list(), ListSource::InitWithCallersList),
             None => (self.own_list(), ListSource::InitWithOwnList),
         };
         if !members.is_voter(self.config.id) {
@@ -220,15 +231,27 @@ impl<S: Storage> Node<S> {
         self.notify(Notice::ClusterFounded);
     }
 
-    /// Returns the proposal of the initial member with the lowest id, if that is this server and all others are empty.
+    /// Returns this server's proposal if all initial members are empty, and none with a lower id proposes.
     fn own_proposal(&self) -> Option<Proposal> {
-        let members = self.initial_members().filter(|members| members.voters().first() == Some(&self.config.id))?;
+        let members = self.initial_members()?;
+        let servers = self.reports_of(members).ok()?;
+        if servers.iter().find(|server| !server.joins)?.id != self.config.id {
+            return None;
+        }
         // A sole founder has nobody to ask. It may have lost its disk, so a cluster gets some time to contact it.
         let has_waited = self.now >= self.config.election_timeout_ticks.into() || self.is_campaign_due;
         if members.voters().len() == 1 && !has_waited {
             return None;
         }
-        Proposal::new(members.clone(), ListSource::InitialMembers, &self.reports_of(members).ok()?).ok()
+        // The others may have given up on this founding, and have opened the group to join the one that has replaced it.
+        if servers.iter().any(|server| server.joins) && self.now < self.election_timeouts(OPENED_WAIT_TIMEOUTS) {
+            return None;
+        }
+        Proposal::new(members.clone(), self.source_of_initial_members(), &servers).ok()
+    }
+
+    const fn source_of_initial_members(&self) -> ListSource {
+        if self.config.is_hosted { ListSource::InitWithCallersList } else { ListSource::InitialMembers }
     }
 
     /// Proposes `members`, which all report as empty. A refusal only advises deleting directories once it's certain.
@@ -268,7 +291,8 @@ impl<S: Storage> Node<S> {
         match self.reports_of(members) {
             // These refusals may advise the operator to delete directories, so they need all servers to be empty.
             Ok(servers) => {
-                self.checked_proposal(members.clone(), ListSource::InitialMembers, &servers).err().into_iter().collect()
+                let proposal = self.checked_proposal(members.clone(), self.source_of_initial_members(), &servers);
+                proposal.err().into_iter().collect()
             }
             Err(InitRefusal::NotEmpty(_)) => Vec::new(),
             Err(_) => members.voters().iter().filter_map(|id| self.report_of(*id).err()).collect(),
@@ -324,14 +348,15 @@ impl<S: Storage> Node<S> {
     /// Returns the servers in [`Config::addresses`](crate::Config::addresses).
     ///
     /// A list of only this server includes its address. The members that are added later may not list this server, and
-    /// a leader needs a listed or logged address to let it rejoin with a new disk.
+    /// a leader needs a listed or logged address to let it rejoin with a new disk. Hosts may have different lists, so
+    /// their groups get all addresses.
     fn own_list(&self) -> Configuration {
-        let Config { id, addresses, .. } = &self.config;
+        let Config { id, addresses, is_hosted, .. } = &self.config;
         let list = Configuration::new(addresses.keys().copied());
-        match addresses.get(id) {
-            Some(address) if addresses.len() == 1 => list.with_address(*id, address),
-            _ => list,
+        if *is_hosted || addresses.keys().eq([id]) {
+            return addresses.iter().fold(list, |list, (id, address)| list.with_address(*id, address));
         }
+        list
     }
 }
 
@@ -341,3 +366,7 @@ pub(in crate::node) const FOUNDING_TERM: Term = Term(1);
 /// A report of an empty server counts for this number of election timeouts. It's renewed after one, so a few lost
 /// greetings don't let it expire. An older one could name a disk that is gone, and waste the promises of the others.
 const REPORT_TIMEOUTS: u64 = 3;
+
+/// A founder runs for this number of election timeouts before it counts on replicas that were only opened. Its replica
+/// has asked the listed servers for a leader by then (`replica/members/own.rs`), and has adopted the lineage of any.
+const OPENED_WAIT_TIMEOUTS: u64 = 10;

@@ -49,7 +49,7 @@ struct PeerSources {
     configuration_index: LogIndex,
     leader: Option<NodeId>,
     contact_changes: u64,
-    is_rejoining: bool,
+    asks_list: bool,
 }
 
 impl Addresses {
@@ -93,8 +93,8 @@ impl Addresses {
     }
 
     /// The addresses of all other servers to which this one may send.
-    pub(super) fn peers(&self, node: &Node<impl Storage>, is_rejoining: bool) -> BTreeMap<NodeId, PeerAddress> {
-        self.peer_ids(node, is_rejoining).into_iter().filter_map(|id| Some((id, self.address_of(node, id)?))).collect()
+    pub(super) fn peers(&self, node: &Node<impl Storage>, asks_list: bool) -> BTreeMap<NodeId, PeerAddress> {
+        self.peer_ids(node, asks_list).into_iter().filter_map(|id| Some((id, self.address_of(node, id)?))).collect()
     }
 
     /// Passes a message to the transport, which first gets the addresses of new peers.
@@ -103,13 +103,13 @@ impl Addresses {
         &mut self,
         node: &Node<impl Storage>,
         message: Message,
-        is_rejoining: bool,
+        asks_list: bool,
         transport: &mut impl Transport,
     ) {
-        if self.may_have_other_peers(node, is_rejoining) {
+        if self.may_have_other_peers(node, asks_list) {
             // The former peers stay until the flush, because a removed member learns of that from its last message.
             let mut peers = self.in_transport.clone();
-            peers.extend(self.peers(node, is_rejoining));
+            peers.extend(self.peers(node, asks_list));
             self.set_peers(peers, transport);
             self.invalidate_peers();
         }
@@ -117,11 +117,11 @@ impl Addresses {
     }
 
     /// Lets the transport send its messages, and then updates its peers.
-    pub(super) fn flush(&mut self, node: &Node<impl Storage>, is_rejoining: bool, transport: &mut impl Transport) {
+    pub(super) fn flush(&mut self, node: &Node<impl Storage>, asks_list: bool, transport: &mut impl Transport) {
         transport.flush();
-        if self.may_have_other_peers(node, is_rejoining) {
-            self.set_peers(self.peers(node, is_rejoining), transport);
-            self.computed_from = (!node.may_greet_non_members()).then(|| self.peer_sources(node, is_rejoining));
+        if self.may_have_other_peers(node, asks_list) {
+            self.set_peers(self.peers(node, asks_list), transport);
+            self.computed_from = (!node.may_greet_non_members()).then(|| self.peer_sources(node, asks_list));
         }
     }
 
@@ -129,10 +129,10 @@ impl Addresses {
     pub(super) fn set_initial_peers(
         &mut self,
         node: &Node<impl Storage>,
-        is_rejoining: bool,
+        asks_list: bool,
         transport: &mut impl Transport,
     ) {
-        self.in_transport = self.peers(node, is_rejoining);
+        self.in_transport = self.peers(node, asks_list);
         transport.set_peers(&self.in_transport);
     }
 
@@ -143,29 +143,29 @@ impl Addresses {
         }
     }
 
-    fn may_have_other_peers(&self, node: &Node<impl Storage>, is_rejoining: bool) -> bool {
-        self.computed_from != Some(self.peer_sources(node, is_rejoining)) || node.may_greet_non_members()
+    fn may_have_other_peers(&self, node: &Node<impl Storage>, asks_list: bool) -> bool {
+        self.computed_from != Some(self.peer_sources(node, asks_list)) || node.may_greet_non_members()
     }
 
-    fn peer_sources(&self, node: &Node<impl Storage>, is_rejoining: bool) -> PeerSources {
+    fn peer_sources(&self, node: &Node<impl Storage>, asks_list: bool) -> PeerSources {
         PeerSources {
             configuration_index: node.configuration_index(),
             leader: node.leader(),
             contact_changes: self.contacts.changes,
-            is_rejoining,
+            asks_list,
         }
     }
 
-    /// Returns the ids of all other servers to which this one may send, in ascending order.
-    pub(super) fn peer_ids(&self, node: &Node<impl Storage>, is_rejoining: bool) -> Vec<NodeId> {
+    /// Returns the ids of all other servers to which this one may send, in ascending order. If it `asks_list`, they
+    /// include the whole address book.
+    pub(super) fn peer_ids(&self, node: &Node<impl Storage>, asks_list: bool) -> Vec<NodeId> {
         let mut ids = node.configuration().members();
         ids.extend(node.leader());
         ids.extend(node.other_founders());
         ids.extend(node.ungreeted_in_list());
         ids.extend(node.voters_awaited_by_copy());
         ids.extend(self.contacts.known.keys());
-        if is_rejoining {
-            // An empty log names no members.
+        if asks_list {
             ids.extend(self.book.ids());
         }
         ids.retain(|id| *id != node.id());

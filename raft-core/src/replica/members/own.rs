@@ -2,6 +2,9 @@
 //!
 //! A server cannot rely on its log for this, because it may never receive the entry that removes it. So it asks the
 //! leader, with the requests of `members.rs`. `removal.rs` decides when to ask, and this file interprets the responses.
+//!
+//! On a host, an empty replica asks too. It keeps waiting to be added in any case, but once a leader has confirmed that it
+//! is an *outsider*, it may be deleted.
 
 use super::Members;
 use super::removal::RemovalKind;
@@ -26,9 +29,21 @@ impl Members {
         self.removal.is_replaced()
     }
 
-    /// Whether a leader has confirmed that this server is no longer a member.
-    pub(in crate::replica) const fn may_be_deleted(&self) -> bool {
-        self.removal.is_confirmed()
+    /// Whether a leader has confirmed that this server is not a member.
+    #[inline]
+    pub(in crate::replica) fn may_be_deleted(&self, node: &Node<impl Storage>) -> bool {
+        self.removal.is_confirmed() || self.is_outsider(node)
+    }
+
+    /// Whether a leader has confirmed that this empty replica is not a member, and none has contacted it since.
+    #[inline]
+    pub(in crate::replica) fn is_outsider(&self, node: &Node<impl Storage>) -> bool {
+        self.removal.is_outsider && self.is_unattached(node)
+    }
+
+    /// Whether this is an empty replica on a host, which has no leader and no membership to return to.
+    fn is_unattached(&self, node: &Node<impl Storage>) -> bool {
+        node.config().is_hosted && node.is_empty() && node.leader().is_none() && self.former_membership(node).is_none()
     }
 
     /// Whether this server was a member, and its log has the entry that removes it.
@@ -36,9 +51,12 @@ impl Members {
         self.was_member && !node.configuration().is_member(node.id())
     }
 
-    /// Whether this server was a member, and has applied the entry that removes it.
+    /// Whether this server was a member, and has applied the entry that removes it or has a leader's word for that. It
+    /// then refuses reads and writes, and may be stopped.
+    #[inline]
     pub(in crate::replica) fn has_left(&self, node: &Node<impl Storage>) -> bool {
-        self.is_leaving(node) && node.configuration_index() <= node.last_applied()
+        (self.is_leaving(node) && node.configuration_index() <= node.last_applied())
+            || (self.removal.is_confirmed() && self.is_membership_unverified(node))
     }
 
     /// Reports a lost disk once, and asks the leader whether this server is still a member if that check is due.
@@ -49,7 +67,8 @@ impl Members {
             effects.notice(Notice::DiskReplaced { id: node.id() });
         }
 
-        let is_check_due = self.removal.tick(self.is_membership_unverified(node), node.now());
+        let has_question = self.is_membership_unverified(node) || self.is_unattached(node);
+        let is_check_due = self.removal.tick(has_question, node.now());
         if is_check_due {
             let token = effects.next_token();
             self.removal.begin_check(token);
@@ -79,7 +98,13 @@ impl Members {
         // A deposed leader may lack the entry that added this server.
         let is_current =
             (response.version.term, response.commit_index) >= (node.log().last().term, node.configuration_index());
-        if !self.removal.awaits(response.token) || !is_current || !self.is_membership_unverified(node) {
+        if !self.removal.awaits(response.token) || !is_current {
+            return;
+        }
+        self.removal.is_outsider = self.is_unattached(node)
+            && !response.is_member
+            && matches!(response.verdict, Verdict::Refused(Refusal::NoMember { .. }));
+        if !self.is_membership_unverified(node) {
             return;
         }
 

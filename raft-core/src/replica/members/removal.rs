@@ -3,7 +3,7 @@
 //!
 //! A removed server may not receive the entry that removes it. So a server without a leader regularly asks the others
 //! whether it is a member. It counts as removed once leaders have denied this for a while, so that an operator has time
-//! to add it again.
+//! to add it again. All the members in its log may have left while it was down, so it asks the servers in its list too.
 
 use crate::types::message::cluster_request::Token;
 
@@ -16,6 +16,8 @@ pub(super) struct Removal {
     next_check: Option<u64>,
     /// The current check. Responses to earlier ones may be outdated.
     check: Option<Token>,
+    /// Whether a check has begun since this server was last sure of its membership.
+    has_asked: bool,
     /// The tick at which a leader first confirmed the removal, for the current reason.
     since: Option<u64>,
     /// The reason in the last confirmation. It only has a meaning while `since` is set.
@@ -24,6 +26,8 @@ pub(super) struct Removal {
     is_removed: bool,
     /// Whether the last response has reported that the member has another disk, which may be silent.
     pub(super) is_other_disk: bool,
+    /// Whether the last response has reported that this empty replica is not a member.
+    pub(super) is_outsider: bool,
 }
 
 /// Why this server is no longer a member.
@@ -41,10 +45,12 @@ impl Removal {
             election_timeout: election_timeout.into(),
             next_check: None,
             check: None,
+            has_asked: false,
             since: None,
             kind: RemovalKind::Removed,
             is_removed: false,
             is_other_disk: false,
+            is_outsider: false,
         }
     }
 
@@ -69,8 +75,10 @@ impl Removal {
         if !is_unverified {
             self.next_check = None;
             self.check = None;
+            self.has_asked = false;
             self.since = None;
             self.is_other_disk = false;
+            self.is_outsider = false;
             return false;
         }
 
@@ -84,6 +92,11 @@ impl Removal {
 
     pub(super) const fn begin_check(&mut self, token: Token) {
         self.check = Some(token);
+        self.has_asked = true;
+    }
+
+    pub(super) const fn has_asked(&self) -> bool {
+        self.has_asked
     }
 
     /// Whether a response with this token belongs to the current check.

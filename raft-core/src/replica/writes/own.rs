@@ -24,13 +24,12 @@ use super::cost::PendingCost;
 use super::send_window::SendWindow;
 use crate::node::IN_FLIGHT_MAX;
 use crate::replica::request::Requests;
-use crate::replica::request::{Limits, Outcome, Reply, RequestId};
+use crate::replica::request::{Limits, Outcome, REMOVED, Reply, RequestId};
 use crate::traits::state_machine::CommandNeeds;
 use crate::types::entry::batch::{Batch, BatchHeader, Commands, Condition, Stamp};
 use crate::types::entry::origins::Origins;
 use crate::types::error::Refusal;
 use crate::types::message::ForwardResponse;
-use crate::types::readiness::Readiness;
 use crate::types::{Entry, LogIndex, NodeId, Payload};
 
 /// The unapplied batches of this server, and the requests that wait for them.
@@ -455,9 +454,6 @@ impl OwnWrites {
         usize::try_from(number.saturating_sub(self.floor)).unwrap_or(usize::MAX)
     }
 }
-
-/// The refusal for the clients of a server that was removed.
-pub(super) const REMOVED: Refusal = Refusal::Unavailable(Readiness::NoMember);
 
 /// The most work in one batch: about 20 ms. The state machine applies an entry without a pause, so this bounds how long
 /// reads wait for it (fault P6).

@@ -2,6 +2,7 @@
 
 use raft_core::error::{GroupError, Refusal};
 use raft_core::internals::{Groups, OpenMode, Route, Scheduler};
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Input, Outcome};
 use raft_core::status::Notice;
 use raft_core::{Config, Event, GroupId, LogIndex, NodeId, StateMachine as _};
@@ -33,7 +34,7 @@ fn two_empty_servers(ids: [u64; 2]) -> Servers {
 
 #[test]
 fn m12_empty_servers_create_no_group_that_a_member_has_closed_or_deleted() {
-    for mut host in [Groups::new([GROUP], []), Groups::new([], [GROUP])] {
+    for mut host in [Groups::new(NodeId(3), [GROUP], []), Groups::new(NodeId(3), [], [GROUP])] {
         let mut servers = two_empty_servers([1, 2]);
         assert!(!elects_beside(&mut servers, &mut host));
         assert_eq!(servers.take_notices(1), [Notice::PeerClosed { peer: NodeId(3) }]);
@@ -48,12 +49,12 @@ fn a_closed_member_does_not_keep_a_late_one_from_voting() {
     // Server 2 has the recorded disk, but no entry has reached it yet.
     let late = empty_storage(servers[2].status().incarnation.0);
     servers.start(2, Some(late), |_| ());
-    assert!(elects_beside(&mut servers, &mut Groups::new([GROUP], [])));
+    assert!(elects_beside(&mut servers, &mut Groups::new(NodeId(3), [GROUP], [])));
 }
 
 #[test]
 fn no_message_creates_a_group() {
-    let mut host = Groups::new([], []);
+    let mut host = Groups::new(NodeId(3), [], []);
     let mut servers = two_empty_servers([1, 2]);
     assert!(!elects_beside(&mut servers, &mut host));
     assert_eq!(servers.take_notices(1), [Notice::MemberAwaited { peer: NodeId(3) }]);
@@ -63,13 +64,13 @@ fn no_message_creates_a_group() {
 
 #[test]
 fn m12_a_deleted_group_can_only_be_joined() {
-    let mut host = Groups::new([GROUP], []);
+    let mut host = Groups::new(NodeId(3), [GROUP], []);
     assert_eq!(host.begin_delete(GROUP, true), Ok(()));
     assert_eq!(host.open(GROUP, OpenMode::Open, ()), Err(GroupError::Deleting { group: GROUP }));
-    host.finish_delete(GROUP);
+    host.finish_delete(GROUP, true);
     let deleted = GroupError::Deleted { group: GROUP };
-    let returned = (Groups::new([GROUP], [GROUP]), GroupError::Exists { group: GROUP });
-    for (mut host, refusal) in [(host, deleted), (Groups::new([], [GROUP]), deleted), returned] {
+    let returned = (Groups::new(NodeId(3), [GROUP], [GROUP]), GroupError::Exists { group: GROUP });
+    for (mut host, refusal) in [(host, deleted), (Groups::new(NodeId(3), [], [GROUP]), deleted), returned] {
         assert_eq!(host.open(GROUP, OpenMode::Create, ()), Err(refusal));
         assert_eq!(host.open(GROUP, OpenMode::Open, ()), Ok(()));
         assert_eq!(host.open(GROUP, OpenMode::Open, ()), Err(GroupError::AlreadyOpen { group: GROUP }));
@@ -86,7 +87,7 @@ fn only_a_removed_replica_may_be_deleted() {
     servers.cut = None;
     servers.run_until(|servers| servers[3].loop_status().may_be_deleted);
 
-    let mut host = Groups::<()>::new([GROUP], []);
+    let mut host = Groups::<()>::new(NodeId(3), [GROUP], []);
     assert_eq!(host.begin_delete(GROUP, false), Err(GroupError::StillMember { group: GROUP }));
     host.record_removal(GROUP);
     assert_eq!(host.begin_delete(GROUP, false), Ok(()));
@@ -224,4 +225,25 @@ fn a_few_heavy_groups_share_half_of_the_queued_bytes() {
         let room = |servers: &Servers| (1..22).filter(|units| servers[1].has_room(units * 100, &needs)).count();
         assert_eq!(groups.each_ref().map(room), expected);
     }
+}
+
+#[test]
+fn the_missing_groups_are_bounded_and_expire() {
+    let mut servers = Servers::new();
+    servers.cut = Some(3);
+    servers.run(10);
+    let heartbeat = servers.undelivered.iter().find(|message| matches!(message.body, Body::Heartbeat(_))).unwrap();
+
+    let mut other_host = Groups::<()>::new(NodeId(4), [], []);
+    other_host.route(GROUP, heartbeat);
+    assert_eq!(other_host.missing().count(), 0);
+
+    let mut host = Groups::<()>::new(NodeId(3), [GroupId(0)], [GroupId(1)]);
+    (0..5000).for_each(|group| drop(host.route(GroupId(group), heartbeat)));
+    assert!(host.missing().eq((2..4098).map(GroupId)));
+    for _ in 0..5 {
+        host.route(GROUP, heartbeat);
+        host.expire_missing();
+    }
+    assert!(host.missing().eq([GROUP]));
 }

@@ -201,7 +201,7 @@ impl HostDirectory {
         if is_intact { Some(text.into()) } else { None }
     }
 
-    /// Records for ever that a group is deleted, and removes its files, if it has any.
+    /// Records that a group is deleted, and removes its files, if it has any.
     ///
     /// # Errors
     /// [`DiskError::InUse`] if the group is open. After any other error, the group is either intact or deleted.
@@ -227,6 +227,17 @@ impl HostDirectory {
         self.set_stored(group, false);
         self.sync_rename(group)?;
         self.finish_delete(group)
+    }
+
+    /// Removes the record of a finished delete, so that the group can be created again.
+    ///
+    /// # Errors
+    /// [`DiskError::InUse`] if the group is open, or the record cannot be removed.
+    pub fn forget_deleted(self: &Arc<Self>, group: GroupId) -> Result<(), DiskError> {
+        let _group_lock = self.lock_group(group)?;
+        let record = below(&self.root, DELETED, group);
+        fs::remove_dir(&record).map_err(|error| DiskError::io("remove", &record, &error))?;
+        sync_dir(parent(&record))
     }
 
     /// Removes the remaining files of a deleted group. Does nothing unless the group has an unfinished delete.

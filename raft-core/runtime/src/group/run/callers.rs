@@ -9,6 +9,7 @@ use std::mem::take;
 use raft_core::error::{InitRefusal, Obstacle, Refusal};
 use raft_core::machine::Position;
 use raft_core::replica::{Deadline, Input, Operation, Outcome, Reply, RequestId};
+use raft_core::status::Readiness;
 use raft_core::{Bytes, Storage};
 use slab::Slab;
 
@@ -28,6 +29,9 @@ pub(super) struct Callers {
     /// `Some` while different initial states prevent the founding. Requests still wait, because the operator may be
     /// correcting that, but they then fail with this reason instead of a timeout.
     initial_state_conflict: Option<InitRefusal>,
+    /// Whether the replica [waits to join](raft_core::Replica::waits_to_join). Requests still wait, because it may be
+    /// added at any moment, but their timeout must not blame the majority.
+    waits_to_join: bool,
     /// The state for the last confirmed read. The reads that share its confirmation need no further lookup.
     pub(super) confirmed: Option<ConfirmedState>,
     /// The error for all unfinished requests, once the run is about to end.
@@ -61,9 +65,21 @@ impl Callers {
             (Error::NotApplied(Rejection::Timeout), _, Some(conflict)) if !caller.is_remote() => {
                 Rejection::Unfounded(conflict).into()
             }
-            (error, ..) => error,
+            (error, ..) => self.explain_outsider(error),
         };
         caller.finish(Err(error));
+    }
+
+    /// Replaces an error that blames the cluster, if this server isn't a member of it.
+    fn explain_outsider(&self, error: Error) -> Error {
+        match error {
+            Error::NotApplied(Rejection::Timeout | Rejection::Refused(Refusal::HealthUnknown))
+                if self.waits_to_join =>
+            {
+                Refusal::Unavailable(Readiness::NoMember).into()
+            }
+            error => error,
+        }
     }
 }
 
@@ -83,6 +99,7 @@ impl<S: Storage + 'static> Run<S> {
     /// Cancels the requests whose callers have left, and ends the overdue ones that are still in the inbox.
     pub(super) fn tick_callers(&mut self) {
         self.callers.initial_state_conflict = self.inputs.initial_state.conflict(self.replica.node());
+        self.callers.waits_to_join = self.replica.waits_to_join();
         let Self { shared, replica, callers, .. } = self;
         replica.accept(self.now, Input::Cancel(&|request| callers.has_left(request)));
 
@@ -127,7 +144,9 @@ impl<S: Storage + 'static> Run<S> {
             }
             (Caller::Write(caller), outcome) => self.callers.fail(caller, self.error(outcome)),
             (Caller::Read(caller), outcome) => self.callers.fail(caller, self.error(outcome)),
-            (Caller::Operator(caller), outcome) => caller.finish(Err(self.error(outcome))),
+            (Caller::Operator(caller), outcome) => {
+                caller.finish(Err(self.callers.explain_outsider(self.error(outcome))))
+            }
             // `inputs.rs` looks for the initial state in the state machine, and submits it again after the next tick.
             (Caller::InitialState, _) => self.inputs.initial_state.record_reply(),
         }

@@ -6,20 +6,24 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Waker;
 
-use raft_core::GroupId;
 use raft_core::error::{DatabaseError, StartError};
+use raft_core::internals::is_unused;
+use raft_core::{Configuration, GroupId};
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::info;
 
 use super::Host;
+use super::group::Group;
 use crate::error::ServerError;
 use crate::group::application::MachineFactory;
 #[cfg(doc)]
 use crate::handle::raft::Raft;
 use crate::inbox::Shared;
-use crate::storage::HostStorage;
+use crate::inbox::host::HostShared;
+use crate::storage::{HostStorage, OpenStorage, StorageContext};
 
 /// The parts of a group's last open that a delete needs. They are kept after the group has closed, because only
 /// [`Host::open`] has the type of its state, and so can reach its database.
@@ -37,8 +41,9 @@ impl<S: HostStorage> Host<S> {
     /// replica, clears its [`Database`](crate::Database), and deletes its storage. From then on, this server cannot
     /// create the group, but may [open](Self::open) it to be added again.
     ///
-    /// Wait until [`Raft::stopped`] returns [`ServerError::Removed`]. After a restart, open the group first:
-    /// only a running replica learns of its removal.
+    /// The group's leader has to confirm the removal, so repeat the call for a few seconds, or wait until
+    /// [`Raft::stopped`] returns [`ServerError::Removed`]. After a restart, open the group first: only a running replica
+    /// asks the leader. The same goes for an empty replica that was never added.
     ///
     /// # Errors
     /// The host [refuses](ServerError::Group), because it lacks the group or may still be a member. After a
@@ -49,6 +54,9 @@ impl<S: HostStorage> Host<S> {
     }
 
     /// Like [`delete`](Self::delete), but also for a member. Call it on all members to end a group.
+    ///
+    /// If the group has never begun on this host, its id can be created again afterwards. That helps if an initial
+    /// member is lost before it has opened the group.
     ///
     /// # Errors
     /// Also fails if the group [has a database](ServerError::DatabaseUnknown), and was not open since the start of this
@@ -128,21 +136,39 @@ impl<S: HostStorage> Host<S> {
         }
 
         let last = self.stored.last_opens.lock().get(&group).cloned();
+        let host = self.inbox.0.clone();
         let erase = move |storage: &S| {
+            let may_be_unused = !host.groups().was_deleted(group) && !host.groups().is_removed(group);
+            let is_disk_unused = may_be_unused && is_disk_unused(storage.group(group), &host, group);
+            let needs_mark = host.groups().decide_mark(group, is_disk_unused);
+
             // The database goes first, so that a crash leaves no database without its group.
             if let Some(last) = last {
                 last.clear_database().map_err(StartError::from)?;
             }
-            storage.delete(group).map_err(ServerError::from_storage)
+            storage.delete(group).map_err(ServerError::from_storage)?;
+            Ok(needs_mark || !storage.forget_deleted(group).map_err(ServerError::from_storage)?)
         };
-        self.stored.with_storage(group, erase).await?;
+        let has_mark = self.stored.with_storage(group, erase).await?;
 
         self.stored.types.lock().remove(&group);
         self.stored.last_opens.lock().remove(&group);
-        self.inbox.0.groups().finish_delete(group);
+        self.inbox.0.groups().finish_delete(group, has_mark);
         info!("deleted group {group}");
         Ok(())
     }
+}
+
+/// Whether the storage of a closed group [was never used](is_unused). One that can't be opened counts as used. May block.
+fn is_disk_unused(mut opener: impl OpenStorage, host: &HostShared, group: GroupId) -> bool {
+    let options = Group::new(group).options(host, Configuration::new([]));
+    let context =
+        StorageContext { writers: host.pools.writer.clone(), ..StorageContext::new(&options, Waker::noop().clone()) };
+    let Ok(mut storage) = opener.open(&context) else { return false };
+    // A reset empties the storage of a member.
+    let is_unused = is_unused(&storage) && opener.former_membership(&storage).is_none();
+    opener.close(&mut storage);
+    is_unused
 }
 
 impl LastOpen {

@@ -816,6 +816,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A host forgets its deletes when it restarts: former members can create the group a second time.")
             .in_file("raft-core/src/host/groups.rs")
             .replace("or_default().was_deleted = true;", "or_default().is_removed = false;"),
+        SeededBug::new("PromiseLeavesNoMark", "I26")
+            .effect("The delete of a founder that has promised leaves no mark, although the others may have committed.")
+            .in_file("raft-core/src/host/groups.rs")
+            .replace("Term(0) && !state.lineage.is_known()", "Term(0)"),
+        SeededBug::new("OpenedFounderIsAwaited", "I31")
+            .effect("The founders wait for a proposal from a host that has only opened the group: it never starts.")
+            .in_file("raft-core/src/node/extensions/founding.rs")
+            .replace("servers.iter().find(|server| !server.joins)?.id", "servers.first()?.id"),
         SeededBug::new("PreferredLeaderGivesUp", "I27")
             .effect("After a failed transfer or a short leadership, the preferred leader never asks again.")
             .in_file("raft-core/src/replica/members/preferred.rs")
