@@ -194,7 +194,7 @@ impl Tcp {
         let cluster = ClusterId::from_name(&options.cluster).0;
         let policy = HandshakePolicy { cluster, this: options.id, process: rand::random() };
         certificate_check::install(&host, &self.0.options, &policy);
-        GroupClients::install(&host, &self.0.options);
+        GroupClients::install(&host, self.0.options.tls.clone(), self.0.options.streams.clone());
         Ok(TcpTransport::start(Endpoint { tcp: self.0.clone(), host, policy }, source))
     }
 

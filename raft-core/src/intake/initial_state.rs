@@ -59,13 +59,14 @@ impl InitialState {
     ) -> InitialStep {
         let Some(command) = &self.command else { return InitialStep::Pass };
         let lacks_state = lacks_state();
-        // A halted replica will never get the state. Like a blocked one, it refuses the requests, which ends their wait.
+        // A halted replica will never get the state. Like a blocked or a removed one, it refuses the requests, which
+        // ends their wait.
         let access = replica.access();
         if lacks_state == Some(false) || matches!(access, StateAccess::Halted(_)) {
             self.command = None;
             return InitialStep::Pass;
         }
-        if matches!(access, StateAccess::Blocked(_)) {
+        if matches!(access, StateAccess::Blocked(_)) || replica.has_left() {
             return InitialStep::Pass;
         }
 

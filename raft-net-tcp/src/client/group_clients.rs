@@ -12,7 +12,8 @@ use raft_core::{GroupId, NodeId};
 use raft_runtime::HostInbox;
 
 use super::{Client, ClientOptions};
-use crate::server::TcpOptions;
+use crate::streams::Streams;
+use crate::tls::Tls;
 
 /// The templates of one host.
 pub(crate) struct GroupClients {
@@ -39,8 +40,7 @@ struct Template {
 
 impl GroupClients {
     /// Makes the templates available to [`of`](Self::of).
-    pub(crate) fn install(host: &HostInbox, tcp: &TcpOptions) {
-        let TcpOptions { tls, streams, .. } = tcp.clone();
+    pub(crate) fn install(host: &HostInbox, tls: Option<Tls>, streams: Option<Streams>) {
         let options =
             ClientOptions { cluster: host.options().cluster.clone(), tls, streams, ..ClientOptions::default() };
         let state =

@@ -16,7 +16,9 @@ pub(super) async fn run(client: &mut KvClient, path: &str, console: Console) -> 
         let error = "- needs a pipe or a file of its own, as in: umask 077; raftkv client backup - | gzip > backup.gz";
         return Ok(CommandOutput::error("backup", error, Exit::Usage));
     }
-    if console.covers_hosts && client.cluster().operator().has_hosts().await? {
+    // The error for an existing file needs no server.
+    let is_taken = path != "-" && Path::new(path).exists();
+    if console.covers_hosts && !is_taken && client.cluster().operator().has_hosts().await? {
         Ok(hosts::backup(client, path).await)
     } else if path == "-" {
         to_output(client).await

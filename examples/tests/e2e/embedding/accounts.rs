@@ -162,7 +162,7 @@ fn no_deposit_is_lost_while_hosts_are_added_drained_wiped_and_restored() {
     });
     service.repeat(2, "GET /readyz");
     service.repeat(2, "GET /stoppable");
-    service.client(&[3], "client-1", "stoppable 3").code(1).logs("certificate does not permit");
+    service.client(&[3], "client-1", "stoppable 3").code(1).prints("certificate does not permit");
     let saved = service.client(&[4], "operator", "backup monday").ok();
     assert_eq!(saved["groups"].as_array().unwrap().len(), 33);
 

@@ -335,7 +335,7 @@ async fn a8_a_shutdown_waits_for_an_open_or_a_delete_and_reports_one_that_hangs(
         let hang = hang_group_1(&disks);
         let host = network_with_threads(Duration::from_millis(15)).start(1, &disks).await;
         if deletes {
-            host.force_delete(1).await.unwrap_err();
+            host.force_delete_storage(1).await.unwrap_err();
             wait_until("the delete begins", async || !disks.open().unwrap().deleted.is_empty()).await;
         } else {
             timeout(Duration::ZERO, open(&host, 1)).await.unwrap_err();

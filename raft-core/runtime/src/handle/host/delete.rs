@@ -36,6 +36,17 @@ pub(super) struct LastOpen {
 /// Receives the result of a delete; `None` while that is in progress. All its callers share it.
 pub(super) type Deletion = watch::Receiver<Option<Result<(), ServerError>>>;
 
+/// The call that has begun a delete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// It needs a leader's confirmation, so the group has begun.
+    Removed,
+    /// It opens the storage, to find out whether the group has begun.
+    Forced,
+    /// It only opens a storage that has been opened before. Any other might hang or panic.
+    ForcedWithoutOpen,
+}
+
 impl<S: HostStorage> Host<S> {
     /// Deletes a group on this server, after the server was [removed](Raft::remove_member) from it. This stops the
     /// replica, clears its [`Database`](crate::Database), and deletes its storage. From then on, this server cannot
@@ -50,7 +61,7 @@ impl<S: HostStorage> Host<S> {
     /// [timeout](ServerError::DeleteTimeout) of 30 election timeouts, the delete continues. After any other error,
     /// repeat the call.
     pub async fn delete(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
-        self.delete_in_time(group.into(), false).await
+        self.delete_in_time(group.into(), Mode::Removed).await
     }
 
     /// Like [`delete`](Self::delete), but also for a member. Call it on all members to end a group.
@@ -67,18 +78,18 @@ impl<S: HostStorage> Host<S> {
         if !self.stored.last_opens.lock().contains_key(&group) && self.stored.has_database(group) {
             return Err(ServerError::DatabaseUnknown { group });
         }
-        self.force_delete_storage(group).await
+        self.delete_in_time(group, Mode::Forced).await
     }
 
     /// Like [`force_delete`](Self::force_delete), but also for a group that cannot be opened. Delete its database
-    /// yourself then.
+    /// yourself then. The id of such a group can't be created again.
     pub async fn force_delete_storage(&self, group: impl Into<GroupId>) -> Result<(), ServerError> {
-        self.delete_in_time(group.into(), true).await
+        self.delete_in_time(group.into(), Mode::ForcedWithoutOpen).await
     }
 
     /// Begins a delete, and waits for its result or the timeout.
-    async fn delete_in_time(&self, group: GroupId, is_forced: bool) -> Result<(), ServerError> {
-        let mut deletion = self.begin_delete(group, is_forced)?;
+    async fn delete_in_time(&self, group: GroupId, mode: Mode) -> Result<(), ServerError> {
+        let mut deletion = self.begin_delete(group, mode)?;
         let limit = self.inbox.options().close_timeout();
         let (expire, expired) = oneshot::channel();
         // The timer runs on a thread of the host, because the caller's runtime may have no timers.
@@ -96,7 +107,7 @@ impl<S: HostStorage> Host<S> {
 
     /// Starts the task that deletes a group, if that is allowed. Returns the delete in progress, if there already is
     /// one.
-    fn begin_delete(&self, group: GroupId, is_forced: bool) -> Result<Deletion, ServerError> {
+    fn begin_delete(&self, group: GroupId, mode: Mode) -> Result<Deletion, ServerError> {
         let mut deletions = self.stored.deletions.lock();
         if let Some(deletion) = deletions.get(&group) {
             return Ok(deletion.clone());
@@ -109,13 +120,13 @@ impl<S: HostStorage> Host<S> {
         if replica.as_ref().is_some_and(|replica| replica.may_be_deleted.load(Relaxed)) {
             groups.record_removal(group);
         }
-        groups.begin_delete(group, is_forced)?;
+        groups.begin_delete(group, mode != Mode::Removed)?;
 
         let (sender, deletion) = watch::channel(None);
         deletions.insert(group, deletion.clone());
         let host = self.clone();
         self.inbox.spawn(async move || {
-            let result = host.stop_and_erase(group, replica).await;
+            let result = host.stop_and_erase(group, replica, mode).await;
             host.stored.deletions.lock().remove(&group);
             // This clone would keep the host running after the caller has had the result and has dropped its own.
             drop(host);
@@ -125,7 +136,12 @@ impl<S: HostStorage> Host<S> {
     }
 
     /// Stops the replica, waits until nothing uses its data any more, and erases that data.
-    async fn stop_and_erase(&self, group: GroupId, replica: Option<Arc<Shared>>) -> Result<(), ServerError> {
+    async fn stop_and_erase(
+        &self,
+        group: GroupId,
+        replica: Option<Arc<Shared>>,
+        mode: Mode,
+    ) -> Result<(), ServerError> {
         if let Some(replica) = replica {
             // A shutdown normally records a digest of the state for the next start. There will be none.
             replica.queues().skips_digest_entry = true;
@@ -138,7 +154,8 @@ impl<S: HostStorage> Host<S> {
         let last = self.stored.last_opens.lock().get(&group).cloned();
         let host = self.inbox.0.clone();
         let erase = move |storage: &S| {
-            let may_be_unused = !host.groups().was_deleted(group) && !host.groups().is_removed(group);
+            let may_open = mode == Mode::Forced || (mode == Mode::ForcedWithoutOpen && last.is_some());
+            let may_be_unused = may_open && !host.groups().was_deleted(group);
             let is_disk_unused = may_be_unused && is_disk_unused(storage.group(group), &host, group);
             let needs_mark = host.groups().decide_mark(group, is_disk_unused);
 
