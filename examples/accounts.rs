@@ -170,15 +170,18 @@ async fn start_group<A: Application + Sync>(
     action: &[String],
 ) -> Result<(), Cause> {
     let is_stored = host.groups().contains(&group.into());
-    // The catalog can't begin without a founder that has missed its creation, so that founder can't wait to read it.
-    let is_needed = group == CATALOG && FOUNDERS.map(server).iter().any(|(id, _)| *id == host.id());
+    // No group begins without a founder that has missed its creation, so that founder can't wait for the catalog.
+    let is_founder = FOUNDERS.map(server).iter().any(|(id, _)| *id == host.id());
     match action {
         [action] if action == "create" => drop(host.create(group, FOUNDERS.map(server), initial).await?),
         [action, dir] if action == "restore" && !is_stored => {
             host.restore(group, format!("{dir}/group-{group}.backup"), initial, &[]).await?;
         }
-        [action, _] if action == "restore" => drop(host.open(group, initial).await?),
-        [] if is_stored || is_needed => drop(host.open(group, initial).await?),
+        // An interrupted restore has got this far, unless the replica is empty.
+        [action, _] if action == "restore" => {
+            host.open(group, initial).await?.read_local(|_| ()).await.map_err(|_| "restore into an empty directory")?;
+        }
+        [] if is_stored || is_founder => drop(host.open(group, initial).await?),
         [] => {}
         _ => return Err(USAGE.into()),
     }

@@ -62,7 +62,7 @@ use connection::Identity;
 use dropped::Silences;
 pub use error::ClientError;
 pub(crate) use group_clients::GroupClients;
-pub use hosts::{HostResponse, is_from_host};
+pub use hosts::{HostResponse, Standing, is_from_host};
 use leader_search::LeaderSearch;
 pub use options::ClientOptions;
 use pool::ConnectionPool;

@@ -70,8 +70,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
 
         // The message shows that a cluster exists. The node must adopt its lineage, or it could create a second cluster
-        // (fault M12).
-        if node.awaits_lineage() && message.lineage.is_known() {
+        // (fault M12). But a replica of an abandoned lineage asks every listed server, and one that is about to rejoin must
+        // stay open to the current lineage.
+        if node.awaits_lineage() && message.lineage.is_known() && !(is_request && node.hard_state().has_joined) {
             self.handle(Event::Message(message.clone()));
         }
 

@@ -30,6 +30,19 @@ pub struct HostResponse {
     pub address: String,
     /// The response.
     pub groups: Result<HostGroups, ClientError>,
+    /// What it means if there is none.
+    pub standing: Standing,
+}
+
+/// Whether a host should have responded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// Yes: the client was given its address, or it's a member of a group.
+    Expected,
+    /// Other hosts only have it in their lists, so it may be retired or not started yet.
+    OnlyListed,
+    /// The client has no address for it that is valid in its own network.
+    Unasked,
 }
 
 impl HostResponse {
@@ -61,8 +74,7 @@ impl Client {
         Ok(self.statuses().await.iter().any(|(_, status)| is_from_host(status) == Some(true)))
     }
 
-    /// Asks this client's servers for their groups, and then the servers that these know. Of the latter, those that don't
-    /// respond are left out unless they are members of a group.
+    /// Asks this client's servers for their groups, and then the servers that these know.
     pub async fn hosts(&self) -> Vec<HostResponse> {
         let without_id = self.addresses_without_id.iter().map(|address| (Self::ANY_SERVER, address.clone()));
         let with_id = self.servers.iter().filter_map(|(id, address)| Some((*id, address.clone()?)));
@@ -85,8 +97,11 @@ impl Client {
         }
 
         let members: BTreeSet<NodeId> = responses(&hosts).flat_map(|it| it.members.iter().copied()).collect();
-        let found = hosts.split_off(given);
-        hosts.extend(found.into_iter().filter(|host| host.groups.is_ok() || members.contains(&host.id())));
+        for host in hosts.iter_mut().skip(given) {
+            if host.standing == Standing::Expected && host.groups.is_err() && !members.contains(&host.id()) {
+                host.standing = Standing::OnlyListed;
+            }
+        }
         hosts
     }
 
@@ -102,7 +117,8 @@ impl Client {
             Ok(ResponseBody::Groups(groups)) => Ok(*groups),
             response => response.and(Err(ClientError::UnexpectedReply)),
         };
-        HostResponse { listed_as, address, groups }
+        let standing = if may_connect { Standing::Expected } else { Standing::Unasked };
+        HostResponse { listed_as, address, groups, standing }
     }
 
     /// Like [`Host::check_stoppable`](crate::Host::check_stoppable). This needs the rights of an operator.

@@ -7,14 +7,14 @@ use std::path::Path;
 use futures_util::{StreamExt as _, stream};
 use raft_core::{GroupId, NodeId};
 use raft_net_kv::KvClient;
-use raft_net_tcp::internals::HostResponse;
+use raft_net_tcp::internals::{HostResponse, Standing};
 use raft_net_tcp::{BackupError, Client, ClientError};
 use serde_json::{Value as Json, json};
 
 use super::{CommandOutput, Exit, merged, status, unreachable};
 
 pub(super) async fn groups(client: &mut KvClient) -> CommandOutput {
-    let hosts = client.cluster().hosts().await;
+    let hosts = without_retired(client.cluster().hosts().await);
     let mut lines = Vec::new();
     for host in &hosts {
         lines.push(host_line(host));
@@ -32,7 +32,7 @@ pub(super) async fn groups(client: &mut KvClient) -> CommandOutput {
 /// Prints a line per host, and the verdict of each group. With `shows_details`, each group has its whole status.
 pub(super) async fn status(client: &mut KvClient, shows_details: bool) -> CommandOutput {
     let client = &*client.cluster();
-    let hosts = client.hosts().await;
+    let hosts = without_retired(client.hosts().await);
     let reports = HostResponse::all_groups(&hosts).into_iter().map(|group| {
         let mut client = client.for_group(group, &hosts);
         async move { (group, status::report(client.statuses().await, shows_details)) }
@@ -98,7 +98,8 @@ pub(super) async fn backup(client: &mut KvClient, dir: &str) -> CommandOutput {
         return output;
     }
     let warning = format!("this backup lacks any groups that only these hosts have: {}", silent.join("; "));
-    CommandOutput { exit: Exit::Degraded, ..output.with_hint(&warning) }
+    let is_routine = hosts.iter().all(|host| host.groups.is_ok() || host.standing == Standing::OnlyListed);
+    CommandOutput { exit: if is_routine { Exit::Ok } else { Exit::Degraded }, ..output.with_hint(&warning) }
 }
 
 fn group_text(group: GroupId, report: &CommandOutput, shows_details: bool) -> String {
@@ -144,9 +145,14 @@ fn hosts_json(hosts: &[HostResponse]) -> Vec<Json> {
 fn exit_of(hosts: &[HostResponse]) -> Exit {
     match hosts.iter().filter(|host| host.groups.is_ok()).count() {
         0 => Exit::Unreachable,
-        responses if responses < hosts.len() => Exit::Degraded,
+        _ if hosts.iter().any(|host| host.groups.is_err() && host.standing == Standing::Expected) => Exit::Degraded,
         _ => Exit::Ok,
     }
+}
+
+fn without_retired(mut hosts: Vec<HostResponse>) -> Vec<HostResponse> {
+    hosts.retain(|host| host.standing != Standing::OnlyListed);
+    hosts
 }
 
 /// The groups whose status is requested at once. A dead member delays each of them by half a second.

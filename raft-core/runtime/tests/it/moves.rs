@@ -225,14 +225,21 @@ async fn an_empty_replica_may_be_deleted_while_a_leader_denies_that_it_is_a_memb
 
 #[tokio::test(start_paused = true)]
 async fn m12_a_founder_that_returns_late_does_not_begin_the_group_again() {
-    let mut hosts = TestCluster::start_hosts(4).await;
-    create(&hosts, 7, &[1], &[1, 2, 3]).await;
-    hosts.stop(1).await;
-    create(&hosts, 7, &[4], &[4]).await.write(Command::Push(1)).await.unwrap();
+    for restarts in [false, true] {
+        let mut hosts = TestCluster::start_hosts(4).await;
+        hosts.partition([1]);
+        create(&hosts, 7, &[1], &[1, 2, 3]).await;
+        create(&hosts, 7, &[4], &[4]).await.write(Command::Push(1)).await.unwrap();
+        sleep(PATIENCE).await;
 
-    hosts.restart(1).await;
-    let (late, _, _) = tokio::join!(open(&hosts, 1, 7), open(&hosts, 2, 7), open(&hosts, 3, 7));
-    sleep(PATIENCE).await;
-    assert_no_member(late.write(Command::Push(2)).await);
-    hosts.host(1).delete(7).await.unwrap();
+        if restarts {
+            hosts.restart(1).await;
+            open(&hosts, 1, 7).await;
+        }
+        hosts.heal();
+        tokio::join!(open(&hosts, 2, 7), open(&hosts, 3, 7));
+        sleep(PATIENCE).await;
+        assert_no_member(hosts.host(1).get::<Journal>(7).unwrap().write(Command::Push(2)).await);
+        hosts.host(1).delete(7).await.unwrap();
+    }
 }

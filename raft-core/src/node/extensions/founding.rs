@@ -47,7 +47,7 @@
 //!   cluster that has begun without them while every one of them responds as empty.
 //! * Servers that are all on new disks found a new cluster, unless a member of the old one contacts them first.
 //! * A founder that was down while the others deleted the group and created it elsewhere only learns of that from a
-//!   server that it lists. Otherwise it begins the group as soon as its initial members open it.
+//!   listed server on which the group runs. Otherwise it begins the group once its initial members have opened it.
 
 use alloc::vec::Vec;
 
@@ -244,7 +244,8 @@ impl<S: Storage> Node<S> {
             return None;
         }
         // The others may have given up on this founding, and have opened the group to join the one that has replaced it.
-        if servers.iter().any(|server| server.joins) && self.now < self.election_timeouts(OPENED_WAIT_TIMEOUTS) {
+        let is_settled = self.founding.idle_ticks(&servers, self.now) >= self.election_timeouts(OPENED_WAIT_TIMEOUTS);
+        if servers.iter().any(|server| server.joins) && !is_settled {
             return None;
         }
         Proposal::new(members.clone(), self.source_of_initial_members(), &servers).ok()
@@ -367,6 +368,7 @@ pub(in crate::node) const FOUNDING_TERM: Term = Term(1);
 /// greetings don't let it expire. An older one could name a disk that is gone, and waste the promises of the others.
 const REPORT_TIMEOUTS: u64 = 3;
 
-/// A founder runs for this number of election timeouts before it counts on replicas that were only opened. Its replica
-/// has asked the listed servers for a leader by then (`replica/members/own.rs`), and has adopted the lineage of any.
+/// A founder counts on replicas that were only opened once their reports have been the same for this number of election
+/// timeouts. All of them have asked the listed servers for a leader by then (`replica/members/own.rs`), and have adopted
+/// the lineage of any.
 const OPENED_WAIT_TIMEOUTS: u64 = 10;
