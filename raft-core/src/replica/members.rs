@@ -219,9 +219,6 @@ impl Members {
         server: NodeId,
         effects: &mut Effects,
     ) {
-        if server == node.id() && self.has_left(node) {
-            return effects.reply(request, Outcome::Done);
-        }
         self.stop_checks.begin(node, request, server, effects);
     }
 

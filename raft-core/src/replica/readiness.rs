@@ -47,6 +47,8 @@ pub(super) struct Hindrances {
     pub(super) is_disputed: bool,
     /// Whether it waits until the servers have compared their states.
     pub(super) awaits_comparison: bool,
+    /// Whether it was removed from the cluster.
+    pub(super) has_left: bool,
 }
 
 /// Measures how far the state of this server is behind the cluster.
@@ -124,6 +126,9 @@ impl ReadinessMonitor {
             Readiness::Halted
         } else if state.is_disputed && !node.is_halted() {
             Readiness::StatesDiffer
+        } else if state.has_left && !node.is_halted() {
+            // No leader contacts this server any more, although the cluster may well have one.
+            Readiness::NoMember
         } else if self.may_be_ready(node) && self.lag.current_at.is_some() && !state.awaits_comparison {
             Readiness::Ready
         } else {

@@ -363,6 +363,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             is_blocked: self.machine.blocked_at(&self.node).is_some(),
             is_disputed: self.machine.dispute().is_some(),
             awaits_comparison: self.machine.awaits_digest_entry(&self.node),
+            has_left: self.has_left(),
         }
     }
 

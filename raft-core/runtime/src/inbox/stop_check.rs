@@ -39,6 +39,10 @@ impl NotStoppable {
 impl Inbox {
     /// Like [`Raft::check_stoppable`](crate::Raft::check_stoppable), for any member.
     pub async fn check_stoppable(&self, server: NodeId) -> Result<(), Error> {
+        // This also holds after the removed replica has stopped by itself.
+        if server == self.options().id && self.shared.has_left.load(Relaxed) {
+            return Ok(());
+        }
         let refusal = |reason| Rejection::Invalid { what: format!("server {server} must not be stopped: {reason}") };
         let host = &self.shared.host;
         if let Some(check) = host.restart_check.get()

@@ -5,7 +5,7 @@ use raft_core::status::Readiness;
 use raft_runtime::{BackupError, Error, GroupError, GroupId, Raft, Rejection, ServerError, TestCluster, TestHosts};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{Command, DEFAULT_TIMEOUT, Journal, PATIENCE, SHORT, journal, wait_until};
+use crate::support::{Command, DEFAULT_TIMEOUT, Journal, PATIENCE, SHORT, journal, status, wait_until};
 
 const GROUP: GroupId = GroupId(7);
 
@@ -124,6 +124,7 @@ async fn a_replica_learns_of_a_move_that_it_has_missed() {
         assert_no_member(timeout(SHORT, old.read(|_| ())).await.unwrap());
         assert!(matches!(old.stopped().await, ServerError::Removed));
         assert_eq!(host.status().removed, [GROUP]);
+        old.check_stoppable().await.unwrap();
         host.delete(7).await.unwrap();
     }
 }
@@ -131,6 +132,7 @@ async fn a_replica_learns_of_a_move_that_it_has_missed() {
 #[tokio::test(start_paused = true)]
 async fn a_removed_replica_refuses_at_once_and_may_be_stopped() {
     let (hosts, raft) = running(3).await;
+    raft.transfer_leadership(Some(1.into())).await.unwrap();
     raft.remove_member(1).await.unwrap();
     let removed = hosts.host(1).get::<Journal>(7).unwrap();
     wait_until("it has its removal", async || hosts.host(1).status().removed == [GROUP]).await;
@@ -140,6 +142,8 @@ async fn a_removed_replica_refuses_at_once_and_may_be_stopped() {
     assert_no_member(removed.read(|_| ()).await);
     removed.check_stoppable().await.unwrap();
     assert!(start.elapsed() < SHORT);
+    sleep(DEFAULT_TIMEOUT).await;
+    assert_eq!(status(&removed).readiness, Readiness::NoMember);
 
     raft.add_member(1, removed.address().unwrap()).await.unwrap();
     wait_until("it's a member again", async || hosts.host(1).status().removed.is_empty()).await;
