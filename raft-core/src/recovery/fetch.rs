@@ -8,7 +8,8 @@
 //!
 //! The repair is given up if no peer has the entries, either permanently or for [`LACKED_TIMEOUTS`]. This server may
 //! then have had the only copy, so the reset that follows waits for a leader (`reset.rs`). A peer that cannot be
-//! reached may have the entries, so the repair waits for it without a limit.
+//! reached may have the entries, so the repair waits for it without a limit. A damaged log may lack the members' disks,
+//! though. So an old machine that responds under the id of an unreachable peer can turn a repair into a reset.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

@@ -93,7 +93,9 @@ impl<S: Storage> World<'_, S> {
         if self.founding.is_advised && self.plan.shape.first_servers(self.plan.shape.voters).all(is_empty) {
             return self.begin_again();
         }
-        let settled = self.leader_node().filter(|leader| leader.configuration_index() <= leader.commit_index());
+        // A request from before the loss may still remove the server, which then doesn't rejoin.
+        let leader = self.leader_node().filter(|_| !self.has_open_request());
+        let settled = leader.filter(|leader| leader.configuration_index() <= leader.commit_index());
         let Some(members) = settled.map(|leader| leader.configuration()) else {
             return self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::FirstStart);
         };
