@@ -30,7 +30,7 @@ pub struct HostResponse {
     pub address: String,
     /// The response.
     pub groups: Result<HostGroups, ClientError>,
-    /// What it means if there is none.
+    /// Whether a missing response is a problem.
     pub standing: Standing,
 }
 

@@ -122,7 +122,7 @@ async fn c1_each_write_is_applied_once_while_its_group_moves() {
     let hosts = Hosts::start(121, 4).await;
     hosts.create(1, &[1]).await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
-    // The replica leaves host 1, passes through host 2, and never reaches host 4. Nobody is told about host 3.
+    // The group moves from host 1 to host 2, and then to host 3. The writers only have the address of host 1.
     let writers = [1, 1, 2, 4, 4].map(|from| {
         let group = hosts.route(from, 1, &[1]);
         let stopped = stopped.clone();
