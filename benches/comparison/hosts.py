@@ -14,12 +14,15 @@ KEYS = 10_000
 class Hosts(Servers):
     """At the start, each group has accepted a write and has its preferred leader."""
 
-    def __init__(self, system, count):
+    def __init__(self, system, count, disk=()):
+        """`disk` is the prefix for the commands that imitates one."""
         super().__init__(system)
+        self.disk = disk
         self.groups = list(range(1, count + 1))
 
     def command(self, id):
-        return ["prlimit", f"--nofile={OPEN_FILES}", self.system.program("groups"), id, self.base_port, self.dir / str(id)]
+        program = [self.system.program("groups"), id, self.base_port, self.dir / str(id)]
+        return [*self.disk, "prlimit", f"--nofile={OPEN_FILES}", *program]
 
     def prepare(self):
         start = time.monotonic()

@@ -90,13 +90,14 @@ pub use scrub::{ScrubOutcome, scrub};
 use block_reader::BlockReader;
 use contents::Contents;
 use frame::{BlockHeader, SEGMENT_HEADER_LEN};
+pub(crate) use frame::{FieldReader, SEGMENT_MAGIC};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
 pub(crate) use repair::{belongs_to_log, has_log};
 pub(crate) use seal::SEAL;
 use seal::{Copies, LogEnd, Seal, StoredSeal};
-pub(crate) use segments::{ARCHIVE, RECEIVING, SEGMENT};
-use segments::{PARTIAL, Segment, Segments, is_snapshot, segment_name, segment_number};
+pub(crate) use segments::{ARCHIVE, RECEIVING, SEGMENT, segment_name, segment_number};
+use segments::{PARTIAL, Segment, Segments, is_snapshot};
 use write::PendingWrite;
 
 /// Options of a log.

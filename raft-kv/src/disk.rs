@@ -21,8 +21,8 @@ mod lock;
 mod mem;
 mod read_only;
 
-pub(crate) use file::{DELETED, GROUPS, TYPE, create_dir};
-pub use file::{FileDisk, HostDirectory};
+pub(crate) use file::{DAMAGED_JOURNAL, DELETED, GROUPS, JOURNAL, TYPE, create_dir};
+pub use file::{FileDisk, HostDirectory, JournalContents, JournaledWrites};
 pub(crate) use lock::LOCK_NAME;
 pub use mem::MemDisk;
 pub(crate) use read_only::ReadOnlyDisk;
@@ -221,7 +221,21 @@ pub enum DiskError {
         /// Operation, file and message.
         what: String,
     },
+    /// The group's host has crashed, and its journal is damaged or missing. The files may lack acknowledged writes.
+    #[error("{dir} {LOST_WRITES}")]
+    JournalLost {
+        /// The directory of the group.
+        dir: String,
+    },
+    /// The group's host has crashed, so its journal may have writes that the files lack.
+    #[error("{dir} may lack writes that are in the journal of its host: start the host, and shut it down normally")]
+    JournalNotReplayed {
+        /// The directory of the group.
+        dir: String,
+    },
 }
+
+const LOST_WRITES: &str = "may lack writes, because the journal of its host is damaged or missing";
 
 impl DiskError {
     /// Classifies the error of a system call. `operation` is the verb of the message, such as "open".
@@ -251,6 +265,7 @@ impl From<DiskError> for StorageError {
                 Self::Damaged { place, what: format!("the file is shorter than {end} bytes") }
             }
             DiskError::NoFile { place } => Self::Damaged { place, what: String::from("the file does not exist") },
+            DiskError::JournalLost { dir } => Self::Damaged { place: dir, what: format!("it {LOST_WRITES}") },
             DiskError::Exhausted { what } => Self::Exhausted { what },
             other => Self::Io { what: other.to_string() },
         }

@@ -3,7 +3,7 @@
 
 pub use crate::block::{BlockKind, link};
 pub use crate::block_log::{ScrubOutcome, inspect, read_address_book, repair, scrub};
-pub use crate::disk::{Disk, FileOperation, HostDirectory, MemDisk};
+pub use crate::disk::{Disk, FileOperation, HostDirectory, JournalContents, JournaledWrites, MemDisk};
 pub use crate::log_limit::LogLimit;
 #[cfg(feature = "kv")]
 pub use crate::{

@@ -17,7 +17,7 @@ use raft_core::storage::{DamagedStorage, FormerMembership};
 use raft_core::{GroupId, LogIndex, Storage as _};
 use raft_kv::BlockLog;
 use raft_kv::internals::inspect::Inspection;
-use raft_kv::internals::{HostDirectory, repair};
+use raft_kv::internals::{HostDirectory, JournaledWrites, repair};
 use raft_kv::log::{ClusterId, DiskError, FileDisk, Genesis, LogOptions, OpenError};
 use raft_runtime::{Cause, GroupError, HostStorage, OpenStorage, StorageContext, StoredGroups};
 use tracing::{debug, info, warn};
@@ -232,7 +232,8 @@ impl OpenStorage for BlockFiles {
         }
 
         // This is the first call since the log was opened, or since `restart_check`.
-        self.scrub = Some(self.scrubber.add(log.disk().dir().into(), self.scrub_mib_per_second));
+        let disk = log.disk();
+        self.scrub = Some(self.scrubber.add(disk.dir().into(), JournaledWrites::of(disk), self.scrub_mib_per_second));
         // This remark replaces the result of an earlier pass, which an operator could take for the new one.
         Ok(Some("scrub: running".into()))
     }
@@ -288,7 +289,9 @@ fn genesis(context: &StorageContext) -> Genesis {
 fn cause(error: OpenError) -> Cause {
     match error {
         OpenError::Storage(error) => error.into(),
-        OpenError::Disk(DiskError::Exhausted { what }) => StorageError::Exhausted { what }.into(),
+        OpenError::Disk(error @ (DiskError::Exhausted { .. } | DiskError::JournalLost { .. })) => {
+            StorageError::from(error).into()
+        }
         error => error.into(),
     }
 }

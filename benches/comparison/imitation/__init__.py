@@ -3,6 +3,7 @@
 import atexit
 import contextlib
 import functools
+import math
 import shutil
 import socket
 import subprocess
@@ -40,9 +41,9 @@ class SlowLink(contextlib.AbstractContextManager):
         self.stop()
 
 
-def slow_disk(sync_ms):
+def slow_disk(sync_ms, syncs_per_second=math.inf):
     """Returns a prefix for a command. Each sync of that command takes this time, and writes nothing."""
-    return [compiled("slow_disk"), round(sync_ms * 1000)]
+    return [compiled("slow_disk"), round(sync_ms * 1000), round(1e6 / syncs_per_second)]
 
 
 @functools.cache

@@ -1,4 +1,4 @@
-// A queue whose items all wait for the same time, so that the oldest one is always due first.
+// A queue whose items all wait for the same time, and begin in order, so that the oldest one is always due first.
 
 #include <err.h>
 #include <poll.h>
@@ -19,6 +19,10 @@ struct item {
 struct queue {
     struct item *oldest;
     struct item *newest;
+    // The least time between two items, which limits their rate.
+    int64_t gap_us;
+    // The earliest time at which the next item may be due.
+    int64_t next_due_us;
 };
 
 static int64_t delay_us;
@@ -41,6 +45,8 @@ static void push(struct queue *queue, const void *bytes, size_t size) {
     struct item *item = malloc(sizeof *item + size);
     if (!item) err(1, "malloc");
     *item = (struct item){.due_us = now_us() + delay_us, .size = size};
+    if (item->due_us < queue->next_due_us) item->due_us = queue->next_due_us;
+    queue->next_due_us = item->due_us + queue->gap_us;
     memcpy(item->bytes, bytes, size);
     if (queue->oldest) {
         queue->newest->next = item;

@@ -1,6 +1,7 @@
-// slow_disk MICROSECONDS PROGRAM [ARGUMENT]...
+// slow_disk MICROSECONDS GAP PROGRAM [ARGUMENT]...
 //
-// Runs a program whose syncs take this time, and write nothing. Concurrent syncs overlap, as on a network disk.
+// Runs a program whose syncs take this time, and write nothing. Concurrent syncs overlap, as on a network disk,
+// but they begin at least GAP microseconds apart.
 //
 // A seccomp filter passes the syncs to a child process, which answers them; see seccomp_unotify(2). That needs
 // Linux 5.19. LD_PRELOAD would not work for etcd, because Go makes system calls without the C library.
@@ -36,8 +37,8 @@ static int intercept_syncs(void) {
     return syncs;
 }
 
-static _Noreturn void answer_syncs(int syncs) {
-    struct queue pending = {0};
+static _Noreturn void answer_syncs(int syncs, int64_t gap_us) {
+    struct queue pending = {.gap_us = gap_us};
     for (;;) {
         struct seccomp_notif sync = {0};
         // The call fails if a signal has interrupted the sync meanwhile. The program then repeats the sync.
@@ -52,20 +53,20 @@ static _Noreturn void answer_syncs(int syncs) {
 }
 
 int main(int argc, char **argv) {
-    if (argc < 3) errx(2, "usage: slow_disk MICROSECONDS PROGRAM [ARGUMENT]...");
+    if (argc < 4) errx(2, "usage: slow_disk MICROSECONDS GAP PROGRAM [ARGUMENT]...");
     int syncs = intercept_syncs();
     pid_t program = getpid();
     pid_t child = fork();
     if (child < 0) err(1, "fork");
     if (child > 0) {
         // The program keeps this process id, so that the caller can measure and kill it.
-        execvp(argv[2], argv + 2);
-        err(1, "%s", argv[2]);
+        execvp(argv[3], argv + 3);
+        err(1, "%s", argv[3]);
     }
 
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     // No signal comes if the program has already ended.
     if (getppid() != program) return 0;
     set_delay(argv[1]);
-    answer_syncs(syncs);
+    answer_syncs(syncs, atoll(argv[2]));
 }

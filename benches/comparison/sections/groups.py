@@ -1,9 +1,11 @@
 """Many groups in one process: what they cost, and how failures affect them."""
 
+import itertools
 import statistics
 import time
 
 from ..hosts import Hosts
+from ..imitation import slow_disk
 from ..processes import Failure
 from ..results import MEASURED, counted
 
@@ -12,12 +14,21 @@ MANY = 256
 MOST = 1024
 CALLERS = 4096
 IDLE_SECONDS = 3
+# The numbers of groups and of their callers, on the machine's own disk and on the imitated one.
+OWN_DISK_LOADS = ((1, CALLERS), (FEW, CALLERS), (MANY, MANY), (MANY, CALLERS), (MOST, CALLERS))
+CLOUD_DISK_LOADS = ((1, CALLERS), (MANY, MANY), (MANY, CALLERS), (MOST, CALLERS))
 
 
 def costs(system):
-    for count in map(system.scaled, (1, FEW, MANY, MOST)):
-        with Hosts(system, count) as hosts:
-            yield counted(count, "group"), idle_figures(hosts) | load_figures(hosts, system.scaled(5))
+    cloud_disk = slow_disk(1.5, syncs_per_second=3000)
+    for prefix, disk, loads in (("", (), OWN_DISK_LOADS), ("cloud disk: ", cloud_disk, CLOUD_DISK_LOADS)):
+        for groups, callers in loads:
+            count = system.scaled(groups)
+            each = callers // groups
+            with Hosts(system, count, disk) as hosts:
+                figures = idle_figures(hosts) | {"isolated write, ms": isolated_write_ms(hosts, system.scaled(30))}
+                figures |= load_figures(hosts, count * each, system.scaled(5))
+            yield f"{prefix}{counted(count, 'group')} with {counted(each, 'caller')}", figures
 
 
 def failures(system):
@@ -59,8 +70,17 @@ def idle_figures(hosts):
     return {"create, s": hosts.create_seconds, **hosts.resources(), "% of a core": 100 * cpu / IDLE_SECONDS, "syncs": syncs}
 
 
-def load_figures(hosts, seconds):
-    hosts.load(CALLERS)
+def isolated_write_ms(hosts: Hosts, writes: int) -> float:
+    """The median of single writes through the leader, each to another group if there are enough."""
+    seconds: list[float] = []
+    for group in itertools.islice(itertools.cycle(hosts.led_by(1)), writes):
+        time.sleep(0.05)
+        seconds += hosts.request([1], "write", groups=[group])[0]
+    return 1000 * statistics.median(seconds)
+
+
+def load_figures(hosts, callers, seconds):
+    hosts.load(callers)
     warm_up = hosts.during(lambda: time.sleep(1))
     counts = hosts.during(lambda: time.sleep(seconds))
     return {

@@ -98,7 +98,9 @@ impl From<DiskError> for OpenError {
     fn from(error: DiskError) -> Self {
         match error {
             // A missing file or missing bytes are damage, which the caller may repair.
-            DiskError::PastEnd { .. } | DiskError::NoFile { .. } => Self::Storage(error.into()),
+            DiskError::PastEnd { .. } | DiskError::NoFile { .. } | DiskError::JournalLost { .. } => {
+                Self::Storage(error.into())
+            }
             other => Self::Disk(other),
         }
     }

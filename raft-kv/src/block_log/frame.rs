@@ -45,7 +45,8 @@ pub(super) const SEGMENT_HEADER_LEN: usize = 32;
 pub(super) const FRAME_HEADER_LEN: usize = 24;
 pub(super) const BLOCK_HEADER_LEN: usize = 61;
 
-/// The format version of segments and snapshot files. A log of another version is refused.
+/// The format version of segments and snapshot files. A log of another version is refused. Version 15 is
+/// taken by the marker of the journal.
 pub(super) const VERSION: u32 = 14;
 
 /// The longest body of a frame. Longer writes are refused. The limit also bounds the memory that a length in a header
@@ -55,7 +56,7 @@ pub(super) const MAX_BODY_LEN: usize = 1 << 30;
 /// Begins each frame. A search for frames computes a checksum only where it finds these bytes.
 const FRAME_MAGIC: [u8; 4] = [0xb1, 0x0c, 0xf7, 0x3d];
 
-const SEGMENT_MAGIC: [u8; 8] = *b"raftseg\n";
+pub(crate) const SEGMENT_MAGIC: [u8; 8] = *b"raftseg\n";
 
 /// The result of reading the first bytes of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -419,10 +420,10 @@ impl BlockHeader {
 
 /// Reads fields from the front of a slice, and holds the unread rest. Each method returns `None` if too few bytes
 /// remain, or if they are invalid.
-pub(super) struct FieldReader<'a>(pub &'a [u8]);
+pub(crate) struct FieldReader<'a>(pub &'a [u8]);
 
 impl<'a> FieldReader<'a> {
-    pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*field)
@@ -436,7 +437,7 @@ impl<'a> FieldReader<'a> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub(super) fn u64(&mut self) -> Option<u64> {
+    pub(crate) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 

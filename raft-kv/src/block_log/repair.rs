@@ -108,6 +108,10 @@ impl Diagnosis {
     /// # Errors
     /// The directory cannot be read or written, or belongs to another cluster or format version.
     pub fn of(mut disk: FileDisk, expected: &Genesis) -> Result<Self, OpenError> {
+        // The lost writes include the seal, so nothing shows what the server has promised.
+        if let Err(error) = disk.check_complete() {
+            return Ok(Self::Unrepairable { what: error.to_string(), disk });
+        }
         let found = match Inspection::locked(disk.dir()) {
             Ok(found) if found.counts().segments > 0 => found,
             Ok(_) | Err(OpenError::Missing { .. }) => {

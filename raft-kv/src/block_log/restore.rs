@@ -15,7 +15,9 @@ use super::seal_time::SEAL_TIME;
 use super::segments::{PARTIAL, RECEIVING, SPARE, is_snapshot, segment_number};
 use super::{BlockLog, LogOptions, OpenError};
 use crate::block::Genesis;
-use crate::disk::{DELETED, Disk, DiskError, FileDisk, FileOperation, GROUPS, HostDirectory, LOCK_NAME};
+use crate::disk::{
+    DAMAGED_JOURNAL, DELETED, Disk, DiskError, FileDisk, FileOperation, GROUPS, HostDirectory, JOURNAL, LOCK_NAME,
+};
 use crate::system;
 
 /// The marker file of an incomplete restore.
@@ -41,7 +43,7 @@ impl BlockLog<FileDisk> {
         // The directory is checked twice: first because opening the disk already changes it, and again under the lock,
         // because a server may have used it until then.
         check_empty(dir)?;
-        let mut disk = running.map_or_else(|| HostDirectory::open(root), Ok)?.disk(genesis.group, || ())?;
+        let mut disk = running.map_or_else(|| HostDirectory::open(root), Ok)?.damaged_disk(genesis.group)?;
         check_empty(dir)?;
 
         if !disk.holds(RESTORING) {
@@ -96,7 +98,8 @@ fn check_empty(dir: &Path) -> Result<(), OpenError> {
     let was_interrupted = names.iter().any(|name| name == RESTORING);
     let is_allowed = |name: &str| {
         // Group 0 shares its directory with the files of the host, and a mount point has `lost+found`.
-        let is_harmless = [LOCK_NAME, GROUPS, DELETED, "lost+found", RESTORING].contains(&name);
+        let is_harmless = [LOCK_NAME, GROUPS, DELETED, JOURNAL, "lost+found", RESTORING].contains(&name)
+            || name.starts_with(DAMAGED_JOURNAL);
         is_harmless || (was_interrupted && is_part_of_log(name))
     };
     match names.into_iter().filter(|name| !is_allowed(name)).min() {

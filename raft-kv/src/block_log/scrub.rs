@@ -22,7 +22,7 @@ use super::seal::{SEAL, Seal};
 use super::segments::{is_snapshot, segment_name, segment_number};
 use crate::block::link;
 use crate::block_log::segments::reader::SegmentReader;
-use crate::disk::{Disk, DiskError, ReadOnlyDisk};
+use crate::disk::{Disk, DiskError, JournaledWrites, ReadOnlyDisk};
 use crate::system::drop_cached_pages;
 
 /// A file counts as at least this long for the rate limit, because a short file costs the device about as much.
@@ -51,14 +51,18 @@ pub enum ScrubOutcome {
     Stopped,
 }
 
-/// Verifies all durable data in a log's directory, which may be in use.
+/// Verifies all durable data in a log's directory, which may be in use. `journaled` has the writes that its files lack.
 ///
 /// `may_go_on` is called with the number of bytes after each small read. It can sleep to limit the rate, and returns
 /// whether to continue. A file counts as at least 256 KiB.
 ///
 /// # Errors
 /// The directory cannot be listed.
-pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<ScrubOutcome, DiskError> {
+pub fn scrub(
+    dir: &Path,
+    journaled: &JournaledWrites,
+    mut may_go_on: impl FnMut(u64) -> bool,
+) -> Result<ScrubOutcome, DiskError> {
     let disk = ReadOnlyDisk::unlocked(dir)?;
     let files = disk.files();
     let mut read = 0_u64;
@@ -69,10 +73,10 @@ pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<Scrub
             may_go_on(bytes)
         };
 
-        let mut check = check_file(dir, file, &mut report_progress);
+        let mut check = check_file(dir, journaled, file, &mut report_progress);
         if let FileCheck::Damaged(_) = check {
             // The file may have been replaced while it was read.
-            check = check_file(dir, file, &mut report_progress);
+            check = check_file(dir, journaled, file, &mut report_progress);
         }
         match check {
             FileCheck::Damaged(what) if dir.join(file).exists() => {
@@ -102,8 +106,13 @@ enum FileCheck {
 
 /// Verifies one segment or snapshot as it is on the device. Lists the directory again, to see the server's latest
 /// changes.
-fn check_file(dir: &Path, file: &str, report_progress: &mut impl FnMut(u64) -> bool) -> FileCheck {
-    let disk = match ReadOnlyDisk::unlocked(dir) {
+fn check_file(
+    dir: &Path,
+    journaled: &JournaledWrites,
+    file: &str,
+    report_progress: &mut impl FnMut(u64) -> bool,
+) -> FileCheck {
+    let disk = match ReadOnlyDisk::running(dir, journaled) {
         Ok(disk) => disk,
         Err(error) => return FileCheck::Unread(error),
     };

@@ -30,7 +30,7 @@ pub(crate) const SEGMENT: &str = "segment-";
 const SNAPSHOT: &str = "snapshot-";
 
 /// The name of a segment's file. The leading zeros make the names sort like the numbers.
-pub(super) fn segment_name(number: u64) -> String {
+pub(crate) fn segment_name(number: u64) -> String {
     format!("{SEGMENT}{number:016}")
 }
 
@@ -43,10 +43,12 @@ pub(super) fn snapshot_name(index: LogIndex) -> String {
 }
 
 /// Returns the number in the name of a segment, or `None` for any other file.
-pub(super) fn segment_number(name: &str) -> Option<u64> {
-    let number = name.strip_prefix(SEGMENT)?.parse().ok()?;
+pub(crate) fn segment_number(name: &str) -> Option<u64> {
+    let digits = name.strip_prefix(SEGMENT)?;
+    let number: u64 = digits.parse().ok()?;
     // `parse` also accepts other spellings, such as `segment-7`. The log could not open that file by its number.
-    if segment_name(number) == name { Some(number) } else { None }
+    let len = number.checked_ilog10().map_or(1, |log| log as usize + 1).max(16);
+    if digits.len() == len && !digits.starts_with('+') { Some(number) } else { None }
 }
 
 /// Returns the numbers of the segments among these files, in ascending order.

@@ -8,8 +8,9 @@
 //! each file has a number, which stays the same when it is renamed, and reads and writes find a file by its number.
 //!
 //! * `queue.rs` has the waiting operations, and the jobs that perform them.
+//! * `journal.rs` lets the groups of a host share their syncs. `backlog.rs` has the writes that are only stored there.
 //! * `directory.rs` makes the system calls, and `open_files.rs` caches the file descriptors.
-//! * `host.rs` has the lock and the threads that the groups share, and `device.rs` accounts for the free space.
+//! * `host.rs` has the directory of the host, `resources.rs` its threads, and `device.rs` accounts for the free space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,19 +25,27 @@ use super::{Disk, DiskError, FileOperation};
 use crate::block_log::ARCHIVE;
 use crate::system::{FileExt as _, FileId};
 
+mod backlog;
 mod device;
 mod directory;
 mod host;
+mod journal;
 mod open_files;
 mod pool;
 mod queue;
+mod resources;
 
+pub(crate) use backlog::Backlog;
+pub use backlog::JournaledWrites;
 pub(crate) use directory::create_dir;
-use directory::{Directory, FileSystem as _, sync_dir};
+use directory::{Directory, sync_dir};
 use host::GroupLock;
 pub use host::HostDirectory;
 pub(crate) use host::{DELETED, GROUPS, TYPE};
-use queue::{Notify, PreparedFile, QueuedOperation, WriteQueue};
+pub use journal::JournalContents;
+pub(crate) use journal::{DAMAGED_JOURNAL, JOURNAL, MARKER};
+use queue::{Owner, PreparedFile, QueuedOperation, WriteQueue};
+use resources::Resources;
 
 /// Ends the temporary name of a file that is being prepared, so that the next start can delete an unfinished one.
 const PREPARING_SUFFIX: &str = ".new";
@@ -47,7 +56,8 @@ const FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The directory of one group, locked while this value exists.
 ///
-/// A writer thread takes all waiting operations as one group commit: one write and one `fdatasync` per file.
+/// A writer thread takes all waiting operations as one group commit: one write and one `fdatasync` per file. If the
+/// host has several groups, their small writes go to a shared journal instead, and reach their own files later.
 /// Dropping this value waits for all submitted operations.
 #[derive(Debug)]
 pub struct FileDisk {
@@ -58,7 +68,8 @@ pub struct FileDisk {
     names: BTreeMap<String, FileEntry>,
     /// No file has a higher number than this.
     next_file: u64,
-    group: GroupLock,
+    /// `None` for a blocking disk, whose caller has the lock.
+    _lock: Option<GroupLock>,
 }
 
 /// The file to which a name refers.
@@ -79,8 +90,14 @@ impl FileDisk {
         HostDirectory::open(dir)?.disk(GroupId(0), notify)
     }
 
-    /// Opens an existing directory. A writer thread calls `notify` after each group commit.
-    fn new(dir: PathBuf, group: GroupLock, notify: Notify) -> Result<Self, DiskError> {
+    /// Opens an existing directory for the journal. `submit` blocks until its operation is durable or has failed.
+    fn blocking(dir: &Path, resources: &Arc<Resources>) -> Result<Self, DiskError> {
+        Self::new(dir.into(), resources, None)
+    }
+
+    /// Opens an existing directory, for a group unless `group` is `None`.
+    fn new(dir: PathBuf, resources: &Arc<Resources>, group: Option<(GroupLock, Owner)>) -> Result<Self, DiskError> {
+        let (_lock, owner) = group.unzip();
         let names = list(&dir)?;
         // An earlier process may have crashed between a change of the names and its sync. Recovery relies on these
         // names, so they must be durable. The archive comes first, as it does after a segment is moved there.
@@ -89,12 +106,12 @@ impl FileDisk {
             sync_dir(&archive)?;
         }
         sync_dir(&dir)?;
-        let directory = Arc::new(Directory::new(&dir, Arc::clone(&group.host.descriptors)));
+        let directory = Arc::new(Directory::new(&dir, Arc::clone(&resources.descriptors)));
         for (name, entry) in &names {
             directory.add(entry.file, name);
         }
-        let queue = WriteQueue::new(directory.clone(), &group.host, notify);
-        Ok(Self { dir, directory, queue, next_file: names.len() as u64, names, group })
+        let queue = WriteQueue::new((resources.open_file_system)(directory.clone()), Arc::clone(resources), owner);
+        Ok(Self { dir, directory, queue, next_file: names.len() as u64, names, _lock })
     }
 
     /// Path of the directory.
@@ -107,6 +124,12 @@ impl FileDisk {
     #[must_use]
     pub fn sync_time(&self) -> Option<Duration> {
         self.queue.sync_time()
+    }
+
+    /// Fails if the files lack writes that were in a damaged or lost journal. The disk only lists a marker that it has
+    /// found, and a replay has removed each one whose journal is intact.
+    pub(crate) fn check_complete(&self) -> Result<(), DiskError> {
+        if self.holds(MARKER) { Err(DiskError::JournalLost { dir: self.place() }) } else { Ok(()) }
     }
 
     /// Checks that the directory still has this file, and not another one or one of less than `len` bytes under its
@@ -122,6 +145,10 @@ impl FileDisk {
         if entry.ticket > self.queue.durable()? {
             return Ok(());
         }
+
+        // The file needn't have the bytes that are in the journal.
+        let journaled_from = self.queue.backlog_of(entry.file).and_then(|(name, backlog)| backlog.start_in(&name));
+        let len = journaled_from.map_or(len, |start| start.min(len));
 
         let failed = |error| self.directory.failed("check", file, &error);
         let open = self.directory.open(entry.file).map_err(failed)?;
@@ -227,9 +254,11 @@ impl Disk for FileDisk {
     }
 
     fn len(&self, file: &str) -> Result<u64, DiskError> {
-        let opened = self.directory.open(self.entry(file)?.file);
-        let metadata = opened.and_then(|opened| opened.metadata());
-        Ok(metadata.map_err(|error| self.directory.failed("read the length of", file, &error))?.len())
+        let number = self.entry(file)?.file;
+        let journaled_end = self.queue.backlog_of(number).map_or(0, |(name, backlog)| backlog.end_in(&name));
+        let metadata = self.directory.open(number).and_then(|opened| opened.metadata());
+        let stored = metadata.map_err(|error| self.directory.failed("read the length of", file, &error))?.len();
+        Ok(stored.max(journaled_end))
     }
 
     fn created(&self, file: &str) -> Result<Option<SystemTime>, DiskError> {
@@ -239,10 +268,16 @@ impl Disk for FileDisk {
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
-        let opened = self.directory.open(self.entry(file)?.file);
-        let opened = opened.map_err(|error| self.directory.failed("open", file, &error))?;
-        let read = opened.read_exact_at(buffer, offset);
-        read.map_err(|error| DiskError::reading(self.place_of(file), offset, buffer.len(), &error))
+        let number = self.entry(file)?.file;
+        let read_file = |buffer: &mut [u8]| {
+            let opened = self.directory.open(number).map_err(|error| self.directory.failed("open", file, &error))?;
+            let read = opened.read_exact_at(buffer, offset);
+            read.map_err(|error| DiskError::reading(self.place_of(file), offset, buffer.len(), &error))
+        };
+        match self.queue.backlog_of(number) {
+            Some((name, backlog)) => backlog.read_at(&name, offset, buffer, read_file),
+            None => read_file(buffer),
+        }
     }
 
     fn submit(&mut self, operation: FileOperation<'_>) -> Result<u64, DiskError> {
@@ -291,7 +326,7 @@ impl Disk for FileDisk {
         }
 
         // A reservation is optional (contract 7), so other errors are ignored.
-        let reserved = self.directory.reserve(number, file, len);
+        let reserved = self.queue.file_system.reserve(number, file, len);
         if matches!(reserved, Err(DiskError::Full { .. })) {
             self.queue.set_full_since(Some(Instant::now()));
         }
@@ -302,23 +337,23 @@ impl Disk for FileDisk {
     }
 
     fn has_space_for(&self, bytes: u64) -> bool {
-        self.group.host.device.has_space_for(bytes)
+        self.queue.resources.device.has_space_for(bytes)
     }
 
     fn unclaimed_bytes(&self) -> u64 {
-        self.group.host.device.unclaimed_bytes()
+        self.queue.resources.device.unclaimed_bytes()
     }
 
     fn groups(&self) -> u64 {
-        self.group.host.device.groups()
+        self.queue.groups()
     }
 
     fn queue_position(&self) -> Option<u64> {
-        self.group.host.writers.position(&self.queue)
+        self.queue.resources.writers.position(&self.queue)
     }
 
     fn capacity(&self) -> u64 {
-        self.group.host.device.capacity()
+        self.queue.resources.device.capacity()
     }
 
     fn settle(&mut self, operations: &[FileOperation<'_>]) -> Result<(), DiskError> {
@@ -326,7 +361,7 @@ impl Disk for FileDisk {
         // any. They need no tickets, and are not retried.
         let steps =
             operations.iter().map(|operation| self.queue_entry(*operation, 0)).collect::<Result<Vec<_>, _>>()?;
-        queue::perform(&*self.directory, &steps, || false).map_err(|error| self.queue.fail(error))
+        queue::perform(&*self.queue.file_system, &steps, || false).map_err(|error| self.queue.fail(error))
     }
 }
 

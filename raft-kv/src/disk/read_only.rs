@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use super::file::entries;
+use super::file::{Backlog, MARKER, entries};
 use super::lock::{DirectoryLock, LOCK_NAME, lock_path};
-use super::{Disk, DiskError, FileOperation};
+use super::{Disk, DiskError, FileOperation, JournaledWrites};
 use crate::system::FileExt as _;
 
 /// The files of a directory and optionally of one subdirectory, whose files have lower precedence.
@@ -26,6 +27,8 @@ pub(crate) struct ReadOnlyDisk {
     below: Option<PathBuf>,
     /// The path of each file by its name.
     files: BTreeMap<String, PathBuf>,
+    /// The writes that a running server had only stored in its journal when this disk was opened.
+    backlog: Arc<Backlog>,
     lock: Option<DirectoryLock>,
     /// The file that was read last, with its name. It stays open, because most reads continue in the same file.
     open: RefCell<Option<(String, File)>>,
@@ -34,9 +37,13 @@ pub(crate) struct ReadOnlyDisk {
 }
 
 impl ReadOnlyDisk {
-    /// Opens a directory together with its subdirectory `below`, if that exists. Fails if a server has the lock.
+    /// Opens a directory together with its subdirectory `below`, if that exists. Fails if a server has the lock, or
+    /// has crashed and left writes in its journal.
     pub(crate) fn open(dir: &Path, below: Option<&str>) -> Result<Self, DiskError> {
         let lock = DirectoryLock::shared(dir)?;
+        if dir.join(MARKER).exists() {
+            return Err(DiskError::JournalNotReplayed { dir: dir.display().to_string() });
+        }
         let below = below.map(|below| dir.join(below)).filter(|below| below.is_dir());
         let mut files = match &below {
             Some(below) => list(below)?,
@@ -50,6 +57,12 @@ impl ReadOnlyDisk {
     /// Opens a directory that a running server may change, or that the caller has locked.
     pub(crate) fn unlocked(dir: &Path) -> Result<Self, DiskError> {
         Ok(Self { files: list(dir)?, dir: dir.into(), ..Self::default() })
+    }
+
+    /// Opens the directory of a running server, together with the writes that are only in its journal so far.
+    pub(crate) fn running(dir: &Path, journaled: &JournaledWrites) -> Result<Self, DiskError> {
+        let backlog = journaled.backlog();
+        Ok(Self { backlog, ..Self::unlocked(dir)? })
     }
 
     /// Returns the first error of reading an existing file, which makes results based on that file unreliable.
@@ -113,13 +126,13 @@ impl Disk for ReadOnlyDisk {
         let metadata = std::fs::metadata(self.path(file)?);
         let failed =
             |error| self.record_error(DiskError::io("read the length of", self.place_of(file), &error), &error);
-        Ok(metadata.map_err(failed)?.len())
+        Ok(metadata.map_err(failed)?.len().max(self.backlog.end_in(file)))
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
         let path = self.path(file)?;
         let mut last_read = self.open.borrow_mut();
-        let read = match &*last_read {
+        let read = self.backlog.read_at(file, offset, buffer, |buffer| match &*last_read {
             Some((name, open)) if name == file => open.read_exact_at(buffer, offset),
             // This is the first read, or one of another file.
             _ => File::open(path).and_then(|open| {
@@ -127,7 +140,7 @@ impl Disk for ReadOnlyDisk {
                 *last_read = Some((file.into(), open));
                 read
             }),
-        };
+        });
         read.map_err(|error| {
             self.record_error(DiskError::reading(self.place_of(file), offset, buffer.len(), &error), &error)
         })
@@ -152,9 +165,9 @@ impl Disk for ReadOnlyDisk {
     }
 }
 
-/// Returns the path of each file in a directory by its name, without the lock file and subdirectories.
+/// Returns the path of each file in a directory by its name, without the lock file, the marker and subdirectories.
 fn list(dir: &Path) -> Result<BTreeMap<String, PathBuf>, DiskError> {
     let entries = entries(dir).map_err(|error| DiskError::io("list", dir, &error))?;
-    let files = entries.into_iter().filter(|(name, is_dir)| !is_dir && name != LOCK_NAME);
+    let files = entries.into_iter().filter(|(name, is_dir)| !is_dir && name != LOCK_NAME && name != MARKER);
     Ok(files.map(|(name, _)| (name.clone(), dir.join(name))).collect())
 }

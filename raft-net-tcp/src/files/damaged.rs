@@ -49,7 +49,7 @@ impl DamagedFiles {
         incarnation: Incarnation,
         options: LogOptions,
     ) -> Result<Self, OpenError> {
-        let disk = host.disk(genesis.group, || ()).map_err(OpenError::Disk)?;
+        let disk = host.damaged_disk(genesis.group).map_err(OpenError::Disk)?;
         let former = repair::former_membership(&disk);
         let dir = disk.dir().into();
         let address_book = read_address_book(&disk).map_err(OpenError::Disk)?;
@@ -76,7 +76,7 @@ impl DamagedFiles {
             return Ok(repair.into_disk());
         }
         // An earlier step has failed, and has closed the directory.
-        Ok(self.host.disk(self.genesis.group, || ())?)
+        Ok(self.host.damaged_disk(self.genesis.group)?)
     }
 
     /// Abandons the repair, because a disk accepts no more writes after an error. Returns the converted error.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::{Condvar, Mutex};
 use raft_core::error::StorageError;
 use raft_kv::BlockLog;
-use raft_kv::internals::{ScrubOutcome, scrub};
+use raft_kv::internals::{JournaledWrites, ScrubOutcome, scrub};
 use raft_kv::log::{DiskError, FileDisk};
 use tracing::{error, warn};
 
@@ -41,6 +41,7 @@ struct Schedule {
 #[derive(Debug, Default)]
 struct ScrubbedDirectory {
     path: PathBuf,
+    journaled: JournaledWrites,
     /// The result of the last pass, until the event loop takes it.
     outcome: Mutex<Option<Result<ScrubOutcome, DiskError>>>,
     /// Whether `outcome` has a new result. The event loop asks in each iteration, and this saves it the lock.
@@ -63,8 +64,8 @@ pub(super) struct GroupScrub {
 impl Scrubber {
     /// Schedules the passes over the directory `path`, and starts the thread if it does not run. The first pass is due
     /// at once, because a start has verified only the newest hashes.
-    pub(super) fn add(self: &Arc<Self>, path: PathBuf, mib_per_second: u32) -> GroupScrub {
-        let directory = Arc::new(ScrubbedDirectory { path, ..ScrubbedDirectory::default() });
+    pub(super) fn add(self: &Arc<Self>, path: PathBuf, journaled: JournaledWrites, mib_per_second: u32) -> GroupScrub {
+        let directory = Arc::new(ScrubbedDirectory { path, journaled, ..ScrubbedDirectory::default() });
         let mut schedule = self.schedule.lock();
         schedule.waiting.push((Instant::now(), Arc::clone(&directory)));
 
@@ -87,7 +88,7 @@ impl Scrubber {
         let mut debt = Duration::ZERO;
         while let Some(directory) = self.next_directory() {
             let is_open = || !directory.is_closed.load(SeqCst);
-            let outcome = scrub(&directory.path, |bytes| {
+            let outcome = scrub(&directory.path, &directory.journaled, |bytes| {
                 debt += Duration::from_secs_f64(bytes as f64 / bytes_per_second);
                 if debt > PAUSE_MIN {
                     // Unlike a plain sleep, this ends as soon as the group is closed.
@@ -221,7 +222,7 @@ mod tests {
             }
         };
         for _ in 0..2 {
-            let groups = [(); 3].map(|()| scrubber.add(dir.path().into(), 4));
+            let groups = [(); 3].map(|()| scrubber.add(dir.path().into(), JournaledWrites::default(), 4));
             wait_until(&|| groups.iter().all(|group| group.directory.has_outcome.load(SeqCst)));
             assert_eq!(Arc::strong_count(&scrubber), groups.len() + 2, "the groups, this test and one thread");
             drop(groups);

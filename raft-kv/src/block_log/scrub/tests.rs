@@ -20,7 +20,7 @@ fn d2_damage_is_found_while_the_server_writes() {
     persist(&mut log, [vote(1, 0)]);
     append(&mut log, 11);
     let mut reported = 0;
-    let intact = scrub(dir.path(), |bytes| {
+    let intact = scrub(dir.path(), &Default::default(), |bytes| {
         reported += bytes;
         true
     });
@@ -29,7 +29,7 @@ fn d2_damage_is_found_while_the_server_writes() {
         "{intact:?}"
     );
     assert_eq!(reported, log.segment_count() as u64 * (256 << 10), "a short file counts as 256 KiB");
-    assert_eq!(scrub(dir.path(), |_| false), Ok(ScrubOutcome::Stopped));
+    assert_eq!(scrub(dir.path(), &Default::default(), |_| false), Ok(ScrubOutcome::Stopped));
     // There is no evidence that the last frame was durable.
     let last = *log.segments.last();
     let end = end(&log);
@@ -39,7 +39,7 @@ fn d2_damage_is_found_while_the_server_writes() {
         for at in (0..used_len(&dir.read(&name))).step_by(13) {
             dir.flip(&name, at, 2);
             let is_last_frame = number == last.number && at + 300 > end;
-            match scrub(dir.path(), |_| true).unwrap() {
+            match scrub(dir.path(), &Default::default(), |_| true).unwrap() {
                 ScrubOutcome::Damaged { file, .. } => {
                     assert!(file.ends_with(&segment_name(number)), "byte {at} of {number}: {file}");
                     found += 1;
@@ -54,7 +54,7 @@ fn d2_damage_is_found_while_the_server_writes() {
     assert!(found > 60, "{found}");
     append(&mut log, 8);
     assert_eq!(log.last_index(), LogIndex(19));
-    assert!(matches!(scrub(dir.path(), |_| true), Ok(ScrubOutcome::Intact(_))));
+    assert!(matches!(scrub(dir.path(), &Default::default(), |_| true), Ok(ScrubOutcome::Intact(_))));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn s13_a_wrong_hash_before_the_newest_segments_is_left_to_the_scrub() {
 
     std::fs::File::options().write(true).open(dir.join(&last)).unwrap().set_len(64 << 20).unwrap();
     assert_eq!(dir.open().unwrap().last_index(), LogIndex(11));
-    let outcome = scrub(dir.path(), |_| true).unwrap();
+    let outcome = scrub(dir.path(), &Default::default(), |_| true).unwrap();
     assert!(matches!(&outcome, ScrubOutcome::Damaged { what, .. } if what.contains("does not link")), "{outcome:?}");
 }
 
@@ -100,11 +100,11 @@ fn d2_a_lack_of_file_descriptors_is_not_damage() {
     };
     let mut open: Vec<_> = std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()).collect();
     open.pop();
-    let scrubbed = scrub(&dir, |_| true);
+    let scrubbed = scrub(&dir, &Default::default(), |_| true);
     drop(open);
     let is_short = matches!(&scrubbed, Ok(ScrubOutcome::Unread { error: DiskError::Exhausted { .. }, .. }));
     assert!(is_short, "{scrubbed:?}");
-    assert!(matches!(scrub(&dir, |_| true), Ok(ScrubOutcome::Intact(_))));
+    assert!(matches!(scrub(&dir, &Default::default(), |_| true), Ok(ScrubOutcome::Intact(_))));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn d9_an_unreadable_file_is_reported_but_not_as_damaged() {
     let scrubbed = std::thread::scope(|scope| {
         let scrub = || {
             drop_privileges();
-            scrub(dir.path(), |_| true)
+            scrub(dir.path(), &Default::default(), |_| true)
         };
         scope.spawn(scrub).join().unwrap()
     });
@@ -139,7 +139,7 @@ fn d2_data_written_during_the_scrub_is_not_damage() {
     log.disk_mut().reserve(FIRST, 1 << 20);
     append(&mut log, 5);
     let mut id = 6;
-    let found = scrub(dir.path(), |_| {
+    let found = scrub(dir.path(), &Default::default(), |_| {
         if id < 40 {
             append(&mut log, 2);
             id += 2;

@@ -12,8 +12,8 @@ use std::thread::{self, JoinHandle};
 
 use parking_lot::Mutex;
 
-use super::DiskError;
 use super::open_files::{DescriptorCache, OpenFiles};
+use super::{DiskError, entries};
 use crate::system::{self, FileExt as _};
 
 /// The bytes that `free_gradually` frees per sync. Larger steps would delay the syncs of the log for longer, and
@@ -44,7 +44,7 @@ pub(super) trait FileSystem: Send + Sync + 'static {
 /// The real [`FileSystem`]. The threads that read, write and prepare files share it.
 #[derive(Debug)]
 pub(super) struct Directory {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     files: Mutex<OpenFiles>,
 }
 
@@ -173,6 +173,30 @@ pub(super) fn free_gradually(file: Arc<File>) -> Option<JoinHandle<io::Result<()
         Ok(())
     };
     thread::Builder::new().name("block-log-free".into()).spawn(shrink).ok()
+}
+
+/// Removes a file, or a directory with its contents, if it exists. This isn't durable until the parent is synced.
+pub(super) fn remove_tree(path: &Path) -> Result<(), DiskError> {
+    match remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DiskError::io("remove", path, &error)),
+        _ => Ok(()),
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        entries(path)?.iter().try_for_each(|(name, _)| remove(&path.join(name)))?;
+        // This also removes links and other special files, which `entries` omits.
+        return std::fs::remove_dir_all(path);
+    }
+    // Freeing a large snapshot at once would stall the logs of the other groups. The open descriptor keeps its blocks
+    // allocated, until `free_gradually` has freed them step by step.
+    let opened = File::options().write(true).open(path);
+    std::fs::remove_file(path)?;
+    if let Ok(file) = opened {
+        free_gradually(Arc::new(file));
+    }
+    Ok(())
 }
 
 /// Creates a directory and its missing parents, and makes each new one durable. Only the owner can use them, because

@@ -7,6 +7,7 @@
 //! LOCK             one lock for all groups
 //! segment-..., ... the log of group 0
 //! groups/7/        the log of group 7
+//! journal/         recent writes of all groups, which their logs may lack
 //! deleted/9/       empty: group 9 was deleted
 //! ```
 //!
@@ -15,27 +16,25 @@
 //! or the next use of the group finishes it. The empty directory stays as a record of the delete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::fs;
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft_core::GroupId;
 
-use super::device::Device;
-use super::directory::{create_dir, free_gradually, parent, sync_dir};
-use super::open_files::DescriptorCache;
-use super::pool::Pool;
-use super::queue::WriteQueue;
+use super::directory::{create_dir, parent, remove_tree, sync_dir};
+use super::journal::{Journal, JournalLimits};
+use super::queue::Owner;
+use super::resources::{OpenFileSystem, Resources};
 use super::{DiskError, FileDisk, entries};
 use crate::block_log::{belongs_to_log, has_log};
 use crate::crc::crc32c;
 use crate::disk::lock::DirectoryLock;
-use crate::log_limit::LogLimit;
 use crate::system;
 
-/// The directory of a host. Its groups share a lock, 16 writer threads, 256 open files and the free space.
+/// The directory of a host. Its groups share a lock, a journal, 16 writer threads, 256 open files and the free space.
 ///
 /// The directory is locked while this value or one of its disks exists.
 #[derive(Debug)]
@@ -43,14 +42,8 @@ pub struct HostDirectory {
     root: PathBuf,
     groups: Mutex<Groups>,
     failed_deletes: BTreeMap<GroupId, DiskError>,
-    pub(super) device: Arc<Device>,
-    pub(super) descriptors: Arc<DescriptorCache>,
-    /// The threads that write and sync the logs.
-    pub(super) writers: Arc<Pool>,
-    /// The threads that prepare spare segments. A long one takes much longer than a group commit, so it must not occupy
-    /// a writer.
-    pub(super) preparers: Arc<Pool>,
-    pub(super) slow_sync_log: LogLimit,
+    pub(super) resources: Arc<Resources>,
+    pub(super) journal: Arc<Journal>,
     pub(super) _lock: DirectoryLock,
 }
 
@@ -71,33 +64,34 @@ pub(super) struct GroupLock {
 }
 
 impl HostDirectory {
-    /// Opens this directory, and creates it if necessary. Finishes interrupted deletes.
+    /// Opens this directory, and creates it if necessary. Finishes interrupted deletes, and replays the journal.
     ///
     /// # Errors
     /// [`DiskError::InUse`] if the directory is open in this or another process.
     pub fn open(root: impl AsRef<Path>) -> Result<Arc<Self>, DiskError> {
-        let root = root.as_ref();
+        Self::open_with(root.as_ref(), JournalLimits::DEFAULT, Box::new(|directory| directory))
+    }
+
+    /// Like [`open`](Self::open), with these limits for the journal, and this access to the files.
+    pub(super) fn open_with(
+        root: &Path,
+        limits: JournalLimits,
+        open_file_system: OpenFileSystem,
+    ) -> Result<Arc<Self>, DiskError> {
         create_dir(root)?;
         // A new directory is lost in a crash unless its parent is synced (fault D4). `create_dir` skips an existing
         // directory, but a crash may have interrupted the start that created it.
         sync_dir(parent(root))?;
 
-        let no_thread = |error| DiskError::io("start a thread for", root, &error);
         let _lock = DirectoryLock::exclusive(root)?;
-        let writers =
-            Pool::start("block-log-writer", WRITERS_MAX, WriteQueue::write_group_commit).map_err(no_thread)?;
-        let preparers = Pool::start("block-log-spare", PREPARERS_MAX, WriteQueue::write_spare);
-        let preparers = preparers.inspect_err(|_| writers.close()).map_err(no_thread)?;
-        let device = Arc::new(Device::new(root.into()));
+        let resources = Resources::start(root, open_file_system);
+        let resources = resources.map_err(|error| DiskError::io("start a thread for", root, &error))?;
         let mut host = Self {
             root: root.into(),
             groups: Mutex::default(),
             failed_deletes: BTreeMap::new(),
-            descriptors: Arc::new(DescriptorCache::new(Arc::clone(&device))),
-            device,
-            writers,
-            preparers,
-            slow_sync_log: LogLimit::new("slow syncs of the disk"),
+            journal: Journal::new(root, limits, Arc::clone(&resources)),
+            resources,
             _lock,
         };
 
@@ -108,16 +102,19 @@ impl HostDirectory {
             }
         }
 
-        for group in host.groups_in(GROUPS)?.into_iter().chain([GroupId(0)]) {
-            let may_have_log = match names_in(&Self::group_dir(root, group)) {
+        let groups = host.groups_in(GROUPS)?.into_iter().chain([GroupId(0)]);
+        let dirs: BTreeMap<_, _> = groups.map(|group| (group, Self::group_dir(root, group))).collect();
+        for (group, dir) in &dirs {
+            let may_have_log = match names_in(dir) {
                 Ok(names) => has_log(&names),
                 // A directory that cannot be listed may have a log. Its group reports the error.
                 Err(_) => true,
             };
             // The files of group 0 stay in place until its delete is finished.
-            let is_being_deleted = host.failed_deletes.contains_key(&group);
-            host.set_stored(group, may_have_log && !is_being_deleted);
+            let is_being_deleted = host.failed_deletes.contains_key(group);
+            host.set_stored(*group, may_have_log && !is_being_deleted);
         }
+        host.journal.replay_all(&dirs)?;
         Ok(Arc::new(host))
     }
 
@@ -139,16 +136,30 @@ impl HostDirectory {
         below(root, DELETED, group).exists()
     }
 
-    /// Opens the directory of a group, and creates it if necessary. A writer thread calls `notify` after each durable
-    /// group commit and after a failure.
+    /// Opens the directory of a group, and creates it if necessary. Another thread calls `notify` after writes have
+    /// become durable, and after a failure.
     ///
     /// # Errors
-    /// [`DiskError::InUse`] if the group is open.
+    /// [`DiskError::InUse`] if the group is open, and [`DiskError::JournalLost`] if its files are incomplete.
     pub fn disk(
         self: &Arc<Self>,
         group: GroupId,
         notify: impl Fn() + Send + Sync + 'static,
     ) -> Result<FileDisk, DiskError> {
+        let disk = self.open_disk(group, Box::new(notify))?;
+        disk.check_complete()?;
+        Ok(disk)
+    }
+
+    /// Like [`disk`](Self::disk), for a repair, a reset or a restore. The files may lack the writes of a lost journal.
+    ///
+    /// # Errors
+    /// [`DiskError::InUse`] if the group is open.
+    pub fn damaged_disk(self: &Arc<Self>, group: GroupId) -> Result<FileDisk, DiskError> {
+        self.open_disk(group, Box::new(|| ()))
+    }
+
+    fn open_disk(self: &Arc<Self>, group: GroupId, notify: Box<dyn Fn() + Send + Sync>) -> Result<FileDisk, DiskError> {
         let group_lock = self.lock_group(group)?;
         // A group that was deleted must begin without its old files.
         self.finish_delete(group)?;
@@ -162,7 +173,9 @@ impl HostDirectory {
         }
 
         self.set_stored(group, true);
-        FileDisk::new(dir, group_lock, Box::new(notify))
+        self.journal.replay(group, &dir)?;
+        let owner = Owner { group, journal: Arc::clone(&self.journal), notify };
+        FileDisk::new(dir, &self.resources, Some((group_lock, owner)))
     }
 
     /// The groups that have a log, or whose directory is or was open.
@@ -226,6 +239,7 @@ impl HostDirectory {
         fs::rename(&from, &to).map_err(|error| DiskError::io("rename", &from, &error))?;
         self.set_stored(group, false);
         self.sync_rename(group)?;
+        self.journal.forget(group);
         self.finish_delete(group)
     }
 
@@ -281,7 +295,7 @@ impl HostDirectory {
         } else {
             stored.remove(&group);
         }
-        self.device.set_groups(stored.len());
+        self.resources.device.set_groups(stored.len());
     }
 
     /// Returns the groups that have an entry in `groups` or `deleted`. Names that are not numbers are ignored.
@@ -292,8 +306,7 @@ impl HostDirectory {
 
 impl Drop for HostDirectory {
     fn drop(&mut self) {
-        self.writers.close();
-        self.preparers.close();
+        self.journal.close();
     }
 }
 
@@ -325,26 +338,9 @@ fn names_in(dir: &Path) -> Result<Vec<String>, DiskError> {
 /// Durably removes the entries of a directory whose names `is_removed` selects.
 fn remove_from(dir: &Path, is_removed: fn(&str) -> bool) -> Result<(), DiskError> {
     for path in names_in(dir)?.iter().filter(|name| is_removed(name)).map(|name| dir.join(name)) {
-        remove(&path).map_err(|error| DiskError::io("remove", &path, &error))?;
+        remove_tree(&path)?;
     }
     sync_dir(dir)
-}
-
-/// Removes a file, or a directory with its contents.
-fn remove(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        entries(path)?.iter().try_for_each(|(name, _)| remove(&path.join(name)))?;
-        // This also removes links and other special files, which `entries` omits.
-        return fs::remove_dir_all(path);
-    }
-    // Freeing a large snapshot at once would stall the logs of the other groups. The open descriptor keeps its blocks
-    // allocated, until `free_gradually` has freed them step by step.
-    let opened = File::options().write(true).open(path);
-    fs::remove_file(path)?;
-    if let Ok(file) = opened {
-        free_gradually(Arc::new(file));
-    }
-    Ok(())
 }
 
 pub(crate) const GROUPS: &str = "groups";
@@ -353,10 +349,3 @@ pub(crate) const DELETED: &str = "deleted";
 pub(crate) const TYPE: &str = "type";
 /// The entry of `deleted/ID` during a delete of group 0, or of a group that was deleted before.
 const DELETING: &str = "deleting";
-
-/// The most groups that write at once. A writer mostly waits for a sync, so more writers than cores are useful; the
-/// limit keeps a host with many groups from needing a thread for each.
-pub(super) const WRITERS_MAX: usize = 16;
-/// The most spare segments that are written at once. They compete with the logs for the device, so they get few
-/// threads.
-const PREPARERS_MAX: usize = 2;

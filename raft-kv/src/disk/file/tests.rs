@@ -71,7 +71,9 @@ fn scripted(mut disk: FileDisk, dir: Option<tempfile::TempDir>) -> TestDisk {
     let (notify, notified) = channel();
     let file_system = ScriptedFileSystem { began: began_sender, results: Mutex::new(results_receiver) };
     let notify = move || notify.send(()).unwrap_or_default();
-    disk.queue = WriteQueue::new(Arc::new(file_system), &disk.group.host, Box::new(notify));
+    let host = &disk._lock.as_ref().unwrap().host;
+    let owner = Owner { group: GroupId(0), journal: Arc::clone(&host.journal), notify: Box::new(notify) };
+    disk.queue = WriteQueue::new(Arc::new(file_system), Arc::clone(&host.resources), Some(owner));
     TestDisk { disk, began, results, notified, _dir: dir }
 }
 
@@ -379,7 +381,7 @@ fn d7_a_directory_cannot_be_opened_twice() {
 #[test]
 fn d7_closing_releases_the_lock_even_if_a_copy_of_its_file_is_open() {
     let (dir, disk, _notified) = open_empty();
-    let copy = disk.group.host._lock.0.try_clone().unwrap();
+    let copy = disk._lock.as_ref().unwrap().host._lock.0.try_clone().unwrap();
     disk.shutdown().unwrap();
     FileDisk::open(dir.path(), || ()).unwrap();
     drop(copy);

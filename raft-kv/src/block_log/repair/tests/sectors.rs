@@ -52,7 +52,7 @@ fn damage_everywhere(whole: &TestDir) -> usize {
 /// Returns whether the log needed a repair.
 fn open_or_repair(dir: &TestDir, held: &LogModel, place: &str) -> bool {
     let is_intact = Inspection::of(dir.path(), |_, _| ()).unwrap().is_intact();
-    let scrubbed = scrub(dir.path(), |_| true).unwrap();
+    let scrubbed = scrub(dir.path(), &Default::default(), |_| true).unwrap();
     assert_eq!(matches!(scrubbed, ScrubOutcome::Intact(_)), is_intact, "{place}: {scrubbed:?}");
     let opened = dir.open().and_then(|log| Ok(LogModel::read(&log)?));
     assert_eq!((opened.is_ok(), is_damaged(&opened)), (is_intact, !is_intact), "{place}");

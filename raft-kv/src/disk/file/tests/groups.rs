@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::super::host::WRITERS_MAX;
 use super::super::open_files::OPEN_MAX;
+use super::super::resources::WRITERS_MAX;
 use super::*;
 
 fn host() -> (tempfile::TempDir, Arc<HostDirectory>) {
@@ -26,7 +26,7 @@ fn scripted_group(host: &Arc<HostDirectory>, group: usize) -> TestDisk {
 fn close_unused_files(host: &HostDirectory) {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("other"), "").unwrap();
-    let directory = Directory::new(dir.path(), Arc::clone(&host.descriptors));
+    let directory = Directory::new(dir.path(), Arc::clone(&host.resources.descriptors));
     for file in 0..OPEN_MAX as u64 {
         directory.add(file, "other");
         directory.open(file).unwrap();
@@ -68,9 +68,9 @@ fn d6_an_accepted_write_takes_its_space_from_all_groups_at_once() {
     writing.disk.submit(write("a", 0, &[1; 1000])).unwrap();
     assert_eq!(other.unclaimed_bytes(), before - 1000);
     writing.allow(&["write 1000 at 0 of a", "sync a"]);
-    host.device.claim(1 << 60);
+    host.resources.device.claim(1 << 60);
     assert!(!other.has_space_for(1), "a measurement keeps the claims");
-    host.device.release(1 << 60);
+    host.resources.device.release(1 << 60);
     assert!(other.has_space_for(1));
 }
 

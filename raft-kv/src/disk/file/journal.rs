@@ -1,0 +1,318 @@
+//! The journal: one log for the small writes of all groups of a host, so that one sync serves all of them.
+//!
+//! ```text
+//!   group 1 ─┐ records   ┌───────┐ one write and one sync   journal/segment-...
+//!   group 2 ─┼─────────> │ batch │ ───────────────────────>
+//!   group 3 ─┘           └───────┘
+//!      └─> backlog in memory ─── checkpoint, much later ──> groups/3/segment-..., groups/3/seal
+//! ```
+//!
+//! A group with a *marker* in its directory is a *member*. It appends its writes to the open *batch* as *records*, and
+//! keeps them in its *backlog*. The journal's thread writes one batch at a time, and then tells each group which of its
+//! tickets is durable. A *checkpoint* writes a backlog to the group's own files.
+//!
+//! A *position* counts the bytes of all records so far. A member with a backlog has a *hold* at the position of its
+//! first record, and the journal keeps everything from the oldest hold on. When that reaches half of the limit, the
+//! journal asks the oldest holders for checkpoints. At the limit, it refuses writes, which then go to the groups' files.
+//!
+//! * `queue/journaling.rs` is the group's side: it chooses where a write goes, and makes the checkpoints.
+//! * `journal/files.rs` stores the batches, `journal/record.rs` encodes them, and `journal/marker.rs` has the marker.
+//! * `journal/writer.rs` is the thread, and `journal/replay.rs` completes the files of the groups after a crash.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use raft_core::GroupId;
+use tracing::{Span, warn};
+
+use super::DiskError;
+use super::directory::remove_tree;
+use super::queue::WriteQueue;
+use super::resources::Resources;
+
+mod files;
+mod marker;
+mod record;
+mod replay;
+mod writer;
+
+use files::{JournalFiles, disk_error};
+pub(crate) use marker::MARKER;
+pub(super) use marker::Marker;
+pub use record::JournalContents;
+pub(super) use record::LogFile;
+use replay::Stranded;
+
+/// The directory of the journal, below that of its host.
+pub(crate) const JOURNAL: &str = "journal";
+
+/// Begins the name of a directory with a damaged journal. A number follows.
+pub(crate) const DAMAGED_JOURNAL: &str = "damaged-journal-";
+
+/// The journal of one host. Its files and its thread only exist once a group has joined it.
+///
+/// A thread may take the lock of `state` while it has that of a queue, but never the other way round.
+#[derive(Debug)]
+pub(super) struct Journal {
+    dir: PathBuf,
+    pub(super) limits: JournalLimits,
+    resources: Arc<Resources>,
+    /// The id of the journal, once a group has tried to join it. It's `None` if the journal couldn't be created.
+    id: OnceLock<Option<u64>>,
+    /// The thread has this lock while it writes. `None` before the first group joins, and after `close`.
+    files: Mutex<Option<JournalFiles>>,
+    state: Mutex<JournalState>,
+    /// Wakes the thread for the first record of a batch, and for `close`.
+    has_work: Condvar,
+    /// Signals that a batch is durable, or that the journal has failed.
+    has_synced: Condvar,
+    /// Names the server in the lines of the thread.
+    span: Span,
+}
+
+/// The sizes and times that bound a journal.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JournalLimits {
+    /// The most bytes from the oldest hold to the end. This also bounds the backlogs of all groups together.
+    pub bytes: u64,
+    /// The most bytes in the backlog of one group.
+    pub backlog_bytes: usize,
+    /// A hold of this age gets a checkpoint, at the latest when it's twice as old.
+    pub age: Duration,
+    /// The time from a batch to the seal that covers it.
+    pub seal_delay: Duration,
+}
+
+#[derive(Debug, Default)]
+struct JournalState {
+    /// The records of the open batch.
+    batch: Vec<u8>,
+    /// The writes in the open batch.
+    waiters: Vec<Waiter>,
+    /// The number of batches that the thread has taken. The open batch has the next number.
+    taken_batches: u64,
+    /// The number of batches that are durable.
+    durable_batches: u64,
+    /// The position of the next record.
+    end: u64,
+    /// The holds by their positions.
+    holds: BTreeMap<u64, Hold>,
+    /// The number of members that have ever joined.
+    members: u64,
+    stranded: BTreeMap<GroupId, Stranded>,
+    /// The first failure, after which no batch is written.
+    failed: Option<DiskError>,
+    is_closed: bool,
+}
+
+/// A write that waits for its batch.
+#[derive(Debug)]
+struct Waiter {
+    queue: Arc<WriteQueue>,
+    /// The queue is durable up to this ticket once the batch is.
+    ticket: u64,
+}
+
+/// The first record of a backlog.
+#[derive(Debug)]
+struct Hold {
+    /// The batch that has the record.
+    batch: u64,
+    since: Instant,
+    /// `None` once the group is stranded.
+    queue: Option<Arc<WriteQueue>>,
+}
+
+/// A group's place in the journal, which its queue keeps.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Member {
+    pub marker: Marker,
+    /// The position of its hold, if it has one.
+    hold: Option<u64>,
+    /// The batch with its last record, or 0.
+    last_batch: u64,
+}
+
+/// A write to a segment or to the seal.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogWrite<'a> {
+    pub file: LogFile,
+    pub offset: u64,
+    pub bytes: &'a [u8],
+}
+
+impl Journal {
+    /// Returns the journal of the host in `root`, without touching any file.
+    pub(super) fn new(root: &Path, limits: JournalLimits, resources: Arc<Resources>) -> Arc<Self> {
+        Arc::new(Self {
+            dir: root.join(JOURNAL),
+            limits,
+            resources,
+            id: OnceLock::new(),
+            files: Mutex::default(),
+            state: Mutex::default(),
+            has_work: Condvar::new(),
+            has_synced: Condvar::new(),
+            span: Span::current(),
+        })
+    }
+
+    /// Whether the journal would take the writes of a new member now.
+    pub(super) fn is_open_to_members(&self) -> bool {
+        // A single group has nobody to share a sync with.
+        if self.resources.device.groups() == 1 {
+            return false;
+        }
+        let state = self.state.lock();
+        // The journal of an earlier process is in the way as long as a group needs it.
+        let has_files = self.id.get().map_or(state.stranded.is_empty(), Option::is_some);
+        has_files && self.has_room(&state, 0)
+    }
+
+    /// Returns a new member, which must store its marker before it appends. The first call creates the journal, and
+    /// blocks. Returns `None` if that has failed.
+    pub(super) fn join(self: &Arc<Self>) -> Option<Member> {
+        let start = || {
+            let _entered = self.span.enter();
+            self.start().inspect_err(|error| warn!("the groups can't share their syncs in this run: {error}")).ok()
+        };
+        let journal = (*self.id.get_or_init(start))?;
+        let mut state = self.state.lock();
+        state.members += 1;
+        Some(Member { marker: Marker { journal, member: state.members }, hold: None, last_batch: 0 })
+    }
+
+    /// Adds a write to the open batch, and returns `true` unless the journal refuses it. When the batch is durable, so
+    /// is `ticket` of `queue`.
+    pub(super) fn append(
+        &self,
+        member: &mut Member,
+        write: LogWrite<'_>,
+        queue: &Arc<WriteQueue>,
+        ticket: u64,
+    ) -> bool {
+        let mut state = self.state.lock();
+        if !self.has_room(&state, write.bytes.len()) {
+            return false;
+        }
+        if member.hold.is_none() {
+            let position = *member.hold.insert(state.end);
+            let hold = Hold { batch: state.taken_batches + 1, since: Instant::now(), queue: Some(Arc::clone(queue)) };
+            state.holds.insert(position, hold);
+        }
+        let number = member.marker.member;
+        member.last_batch =
+            self.add_record(&mut state, |out| record::encode_write(number, write.file, write.offset, write.bytes, out));
+        state.waiters.push(Waiter { queue: Arc::clone(queue), ticket });
+        true
+    }
+
+    /// Records that a member's own files have all its writes, durably. Once this record is
+    /// [durable](Self::wait_for) too, no replay applies those writes again.
+    ///
+    /// A full journal accepts this record, because each hold needs at most one.
+    pub(super) fn record_checkpoint(&self, member: &mut Member) {
+        self.release(member);
+        let number = member.marker.member;
+        member.last_batch = self.add_record(&mut self.state.lock(), |out| record::encode_checkpoint(number, out));
+    }
+
+    /// Ends the hold of a member whose own files have all its writes.
+    pub(super) fn release(&self, member: &mut Member) {
+        if let Some(position) = member.hold.take() {
+            self.state.lock().holds.remove(&position);
+        }
+    }
+
+    /// Blocks until all records of a member are durable.
+    pub(super) fn wait_for(&self, member: Member) -> Result<(), DiskError> {
+        let mut state = self.state.lock();
+        while state.durable_batches < member.last_batch {
+            if let Some(error) = &state.failed {
+                return Err(error.clone());
+            }
+            self.has_synced.wait(&mut state);
+        }
+        Ok(())
+    }
+
+    /// Ends the thread, and removes the files unless a group is stranded. All groups must be closed.
+    pub(super) fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.has_work.notify_one();
+        // This waits for a write in progress. Joining the thread wouldn't do, because this may be that thread.
+        if self.files.lock().take().is_some() {
+            self.remove_if_unneeded();
+        }
+    }
+
+    /// Creates the files and starts the thread. Returns the id of the journal.
+    fn start(self: &Arc<Self>) -> Result<u64, DiskError> {
+        // The journal of an earlier process is still there if one of its groups couldn't be replayed at the start.
+        remove_tree(&self.dir)?;
+        let files =
+            JournalFiles::create(&self.dir, self.limits.segment_bytes(), &self.resources).map_err(disk_error)?;
+        let id = files.id();
+        *self.files.lock() = Some(files);
+
+        let journal = Arc::clone(self);
+        let spawned =
+            std::thread::Builder::new().name("block-log-journal".into()).spawn(move || journal.write_batches());
+        spawned.map_err(|error| DiskError::io("start a thread for", &self.dir, &error))?;
+        Ok(id)
+    }
+
+    /// Removes the files unless a group is stranded. No group may be open.
+    fn remove_if_unneeded(&self) {
+        if self.state.lock().stranded.is_empty() {
+            // No marker refers to them, so it does no harm if they stay, or if they return after a crash.
+            drop(remove_tree(&self.dir));
+        }
+    }
+
+    /// Whether the journal can take this many bytes.
+    fn has_room(&self, state: &JournalState, bytes: usize) -> bool {
+        let held = state.holds.keys().next().map_or(0, |oldest| state.end - oldest);
+        // A journal that runs out of space would stop all its members, so it stays far from that. The groups' own logs
+        // have reserves for a disk that is almost full.
+        let has_space = self.resources.device.unclaimed_bytes() >= self.limits.bytes;
+        state.failed.is_none() && held + bytes as u64 <= self.limits.bytes && has_space
+    }
+
+    /// Lets `encode` append a record to the open batch, and returns the number of that batch.
+    fn add_record(&self, state: &mut JournalState, encode: impl FnOnce(&mut Vec<u8>)) -> u64 {
+        let start = state.batch.len();
+        encode(&mut state.batch);
+        state.end += (state.batch.len() - start) as u64;
+        if start == 0 {
+            state.end += BATCH_HEADER_BYTES;
+            self.has_work.notify_one();
+        }
+        state.taken_batches + 1
+    }
+}
+
+impl JournalLimits {
+    pub(super) const DEFAULT: Self = Self {
+        // A checkpoint takes a group two syncs. With this size, 1,024 groups that write 20,000 small entries per second
+        // need about a fifth of a disk that allows 3,000 syncs per second.
+        bytes: 64 << 20,
+        // A group pauses during its checkpoint, and a cloud disk writes this much in about 10 ms.
+        backlog_bytes: 1 << 20,
+        // The scrub doesn't check the journal, so writes must not stay there for ever.
+        age: Duration::from_mins(30),
+        // The same delay as for the seal of a group.
+        seal_delay: Duration::from_millis(80),
+    };
+
+    /// The full length of a segment. Only whole segments are deleted, so the files may exceed `bytes` by a few.
+    const fn segment_bytes(&self) -> u64 {
+        self.bytes / 8
+    }
+}
+
+/// The size of the frame and the block around a batch. It counts towards the limit, because a batch may be tiny.
+const BATCH_HEADER_BYTES: u64 = 86;
