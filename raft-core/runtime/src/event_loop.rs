@@ -185,6 +185,11 @@ impl EventLoop {
             self.context.is_last_poll.set(ready.len() == 0);
             // A wake-up may arrive after its group has closed.
             let polled = self.groups.get_mut(&id).map(|group| group.poll(&self.context));
+            // Waking a thread costs more than a poll, so several groups share that.
+            if ready.len().is_multiple_of(POLLS_PER_WAKE) {
+                self.host.pools.wake_for_tasks();
+                self.context.replies.borrow_mut().send(&self.host);
+            }
             if let Some(Poll::Ready(reason)) = polled {
                 match reason {
                     // `HostShared::close` publishes the end of this group, once the transport is closed too.
@@ -233,6 +238,10 @@ async fn yield_until<R>(event: impl Future<Output = R>) -> R {
     yield_now().await;
     result
 }
+
+/// The most polls whose tasks and replies wait for each other. That's about a millisecond, after which other cores can
+/// work beside a long pass.
+const POLLS_PER_WAKE: usize = 256;
 
 /// How often a host with many groups checks whether its summary has changed. This limits the summaries in the log to
 /// one per second.

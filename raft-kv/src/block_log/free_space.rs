@@ -61,6 +61,8 @@ pub(super) struct FreeSpace {
     spare_requested: bool,
     /// The free bytes that the device must have for a command, as of the last check.
     needed_bytes: u64,
+    /// The number of groups for which they were computed; 0 if the log has changed since.
+    pub(super) needed_with_groups: u64,
     /// Whether the device lacked them then.
     lacks_reserve: bool,
     /// The size of the unfinished snapshot.
@@ -173,9 +175,17 @@ impl<D: Disk> BlockLog<D> {
 
     /// Checks whether the device has the space that commands need, and stores the result for `has_space_for_commands`.
     pub(super) fn check_reserve(&mut self) {
-        let needed = self.needed_for_commands();
-        self.free_space.needed_bytes = needed;
-        self.free_space.lacks_reserve = needed > 0 && !self.disk.has_space_for(needed);
+        let lacks = |needed| needed > 0 && !self.disk.has_space_for(needed);
+        // Most checks follow no write. The need can only have shrunk then, by a spare that has become ready.
+        let groups = self.disk.groups();
+        let is_known = self.free_space.needed_with_groups == groups;
+        self.free_space.lacks_reserve = if is_known && !lacks(self.free_space.needed_bytes) {
+            false
+        } else {
+            self.free_space.needed_with_groups = groups;
+            self.free_space.needed_bytes = self.needed_for_commands();
+            lacks(self.free_space.needed_bytes)
+        };
     }
 
     /// Whether the spare exists, or was requested and has not failed for lack of space.

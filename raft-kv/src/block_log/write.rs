@@ -281,6 +281,7 @@ impl<D: Disk> BlockLog<D> {
 
     /// Submits an operation to the disk, and returns its ticket. An error poisons the log.
     pub(super) fn submit(&mut self, operation: FileOperation<'_>) -> Result<u64, StorageError> {
+        self.free_space.needed_with_groups = 0;
         self.disk.submit(operation).map_err(|error| self.poison(&error))
     }
 

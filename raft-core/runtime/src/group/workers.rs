@@ -99,7 +99,7 @@ impl<T: Send + 'static> Worker<T> {
         Self { queue: Arc::new(queue), unfinished: 0, request: None, dropped: Some(dropped) }
     }
 
-    /// Queues a task, without waiting for it.
+    /// Queues a task, without waiting for it. It may not begin before the pool is [woken](Pool::wake).
     pub(crate) fn run(&mut self, task: T) {
         self.unfinished += 1;
         let mut state = self.queue.state.lock();
@@ -167,7 +167,7 @@ impl<T> Drop for Worker<T> {
 }
 
 impl<T: Send + 'static> TaskQueue<T> {
-    /// Asks the pool to run the next task.
+    /// Adds the next task to the queue of the pool.
     fn schedule(self: &Arc<Self>) {
         if let Executor::Virtual(time) = &self.shared.options.executor {
             // `Worker::join` blocks until the queue is dropped, so the timer must not keep it.
@@ -179,7 +179,8 @@ impl<T: Send + 'static> TaskQueue<T> {
             });
         }
         let queue = self.clone();
-        self.pool.run(self.shared.options.group, Box::new(move || queue.run_next(&mut |request| queue.serve(request))));
+        self.pool
+            .enqueue(self.shared.options.group, Box::new(move || queue.run_next(&mut |request| queue.serve(request))));
     }
 
     /// Runs one task. The next one goes to the end of the pool's queue, behind those of the other groups.

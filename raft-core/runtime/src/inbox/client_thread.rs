@@ -13,6 +13,7 @@
 //! ```
 
 use std::io;
+use std::mem::take;
 use std::pin::pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -52,11 +53,16 @@ pub(crate) struct RunningThreads {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// The successful replies of one iteration of the event loop, by the number of their client thread.
+/// The successful replies that the event loop has collected.
 #[derive(Default)]
-pub(crate) struct OutgoingReplies(Vec<Replies>);
+pub(crate) struct OutgoingReplies {
+    /// Those for the client threads, by their numbers.
+    remote: Vec<Replies>,
+    /// Those for the application's own threads.
+    local: Replies,
+}
 
-/// Callers on one client thread, each with its reply.
+/// Callers, each with its reply.
 #[derive(Default)]
 struct Replies {
     writes: Vec<(Waiting<WriteReply>, WriteReply)>,
@@ -167,40 +173,39 @@ impl Drop for RunningThreads {
 }
 
 impl OutgoingReplies {
-    /// Adds the reply for a caller on a client thread. A caller on any other thread gets its reply at once.
     pub(crate) fn push_write(&mut self, caller: Waiting<WriteReply>, reply: WriteReply) {
-        match self.of_thread(caller.thread) {
-            Some(replies) => replies.writes.push((caller, reply)),
-            None => caller.finish(Ok(reply)),
-        }
+        self.of_thread(caller.thread).writes.push((caller, reply));
     }
 
-    /// Like [`push_write`](Self::push_write), for a read.
     pub(crate) fn push_read(&mut self, caller: Waiting<ConfirmedState>, state: ConfirmedState) {
-        match self.of_thread(caller.thread) {
-            Some(replies) => replies.reads.push((caller, state)),
-            None => caller.finish(Ok(state)),
-        }
+        self.of_thread(caller.thread).reads.push((caller, state));
     }
 
-    /// Passes the replies to their threads, which give them to the callers. A thread without replies does not wake.
-    pub(crate) fn send(self, host: &HostShared) {
-        for (thread, Replies { writes, reads }) in self.0.into_iter().enumerate() {
-            if !writes.is_empty() || !reads.is_empty() {
-                host.client_threads.run(thread, move || {
-                    writes.into_iter().for_each(|(caller, reply)| caller.finish(Ok(reply)));
-                    reads.into_iter().for_each(|(caller, state)| caller.finish(Ok(state)));
-                });
+    /// Passes the replies to their callers, through their client threads if they have any. A thread without replies
+    /// does not wake.
+    pub(crate) fn send(&mut self, host: &HostShared) {
+        for (thread, replies) in self.remote.iter_mut().enumerate() {
+            if !replies.writes.is_empty() || !replies.reads.is_empty() {
+                let mut replies = take(replies);
+                host.client_threads.run(thread, move || replies.finish());
             }
         }
+        self.local.finish();
     }
 
-    fn of_thread(&mut self, thread: Option<usize>) -> Option<&mut Replies> {
-        let thread = thread?;
-        if self.0.len() <= thread {
-            self.0.resize_with(thread + 1, Replies::default);
+    fn of_thread(&mut self, thread: Option<usize>) -> &mut Replies {
+        let Some(thread) = thread else { return &mut self.local };
+        if self.remote.len() <= thread {
+            self.remote.resize_with(thread + 1, Replies::default);
         }
-        self.0.get_mut(thread)
+        self.remote.get_mut(thread).unwrap_or(&mut self.local)
+    }
+}
+
+impl Replies {
+    fn finish(&mut self) {
+        self.writes.drain(..).for_each(|(caller, reply)| caller.finish(Ok(reply)));
+        self.reads.drain(..).for_each(|(caller, state)| caller.finish(Ok(state)));
     }
 }
 

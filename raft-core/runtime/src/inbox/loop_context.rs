@@ -14,6 +14,7 @@ use raft_core::GroupId;
 use raft_core::internals::Scheduler;
 
 use crate::error::ServerError;
+use crate::inbox::client_thread::OutgoingReplies;
 use crate::threads::busy_warning::BusyWarning;
 use crate::transport::{HostTransport, Outbox, SharedTransport};
 
@@ -32,6 +33,8 @@ pub(crate) struct LoopContext {
     pub(crate) end_of_rest: Cell<Option<u64>>,
     /// Whether the current poll is the last one of its pass.
     pub(crate) is_last_poll: Cell<bool>,
+    /// The successful replies of the recent polls, which the event loop passes on together.
+    pub(crate) replies: RefCell<OutgoingReplies>,
     pub(crate) busy: RefCell<BusyWarning>,
 }
 
@@ -51,6 +54,7 @@ impl LoopContext {
             needs_pause: false.into(),
             end_of_rest: None.into(),
             is_last_poll: false.into(),
+            replies: RefCell::default(),
             busy: BusyWarning::new().into(),
         }
     }

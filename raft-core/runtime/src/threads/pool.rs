@@ -104,6 +104,11 @@ impl Pools {
         self.all().into_iter().for_each(|pool| pool.tick(now, groups));
     }
 
+    /// Lets the threads begin the tasks that the replicas have handed out.
+    pub(crate) fn wake_for_tasks(&self) {
+        [&self.machine, &self.decode, &self.snapshot].into_iter().for_each(Pool::wake);
+    }
+
     /// Lets the threads of all pools end after the remaining tasks.
     pub(crate) fn close(&self) {
         self.all().into_iter().for_each(|pool| pool.close());
@@ -129,18 +134,29 @@ impl Pool {
 
     /// Runs a task of a group. A panic ends only that task.
     pub(crate) fn run(self: &Arc<Self>, group: GroupId, task: Task) {
-        let mut state = self.state.lock();
-        state.queue.push_back((group, task));
+        self.enqueue(group, task);
+        self.wake();
+    }
+
+    /// Like [`run`](Self::run), but an idle thread only begins the task after the next [`wake`](Self::wake).
+    pub(crate) fn enqueue(self: &Arc<Self>, group: GroupId, task: Task) {
+        self.state.lock().queue.push_back((group, task));
         if let Executor::Virtual(time) = &self.executor {
-            drop(state);
             let pool = self.clone();
             time.after_delay(move || pool.run_next_in_place());
-        } else if let Some(thread) = state.idle.pop() {
+        }
+    }
+
+    /// Wakes or starts a thread for each waiting task that has none, as far as the size of the pool allows.
+    pub(crate) fn wake(self: &Arc<Self>) {
+        if self.executor.is_virtual() {
+            return;
+        }
+        let mut state = self.state.lock();
+        while state.threads - state.idle.len() < state.running.len() + state.queue.len() {
+            let Some(thread) = state.idle.pop() else { return self.start_threads(&mut state) };
             // The thread needs the lock as soon as it wakes.
-            drop(state);
-            thread.unpark();
-        } else {
-            self.start_threads(&mut state);
+            MutexGuard::unlocked(&mut state, || thread.unpark());
         }
     }
 

@@ -119,7 +119,7 @@ impl<S: Storage + 'static> Run<S> {
         }
     }
 
-    /// Passes a reply to its caller, or adds it to the `replies` for the client threads.
+    /// Adds the reply to a successful read or write to `replies`, and passes any other one to its caller.
     pub(super) fn answer(&mut self, Reply { request, outcome }: Reply, replies: &mut OutgoingReplies) {
         let caller = usize::try_from(request.0).ok().and_then(|slot| self.callers.requests.try_remove(slot));
         let Some(caller) = caller else { return };
