@@ -21,6 +21,7 @@ mod files;
 mod group_files;
 mod groups;
 mod init;
+mod journal;
 mod large_commands;
 mod leader_hints;
 mod members;
