@@ -14,8 +14,12 @@ class Failure(Exception):
     """A check has failed, or has timed out."""
 
 
+class DataLoss(Exception):
+    """An acknowledged write is missing, or a server reports damage. Unlike a `Failure`, this is never retried."""
+
+
 class Machine:
-    """The disks of a machine for this many servers. It runs within a `with` block, whose end cuts the power."""
+    """The disks of a machine for this many servers and a host. It runs within a `with` block, whose end cuts the power."""
 
     def __init__(self, system, directory, file_system, servers):
         self.system = system
@@ -24,10 +28,11 @@ class Machine:
         subprocess.run(["mkfs.ext4", "-qF", "-d", system, self.empty_disk("system", 1 << 30)], check=True)
         for server in self.ids:
             subprocess.run([*FORMAT[file_system], self.empty_disk(server, DISK_BYTES)], check=True, capture_output=True)
+        subprocess.run([*FORMAT[file_system], self.empty_disk("host", HOST_DISK_BYTES)], check=True, capture_output=True)
 
     def __enter__(self):
         # Maps a server and its port to a port on our loopback address.
-        guest_ports = [(server, port) for server in self.ids for port in (ETCD_PORT, HTTP_PORT)]
+        guest_ports = [(server, port) for server in self.ids for port in (ETCD_PORT, HTTP_PORT)] + [(1, HOST_PORT)]
         self.ports = dict(zip(guest_ports, free_ports(len(guest_ports))))
         ours, theirs = socket.socketpair()
         with ours, theirs:
@@ -97,17 +102,18 @@ class Machine:
             # With fixed addresses, the emulator translates a library once, not once per process.
             "-append", "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests norandmaps",
         ]
-        for server in self.ids:
-            command += ["-drive", f"file={server}.img,format=raw,if=virtio"]
+        for disk in ["host", *self.ids]:
+            command += ["-drive", f"file={disk}.img,format=raw,if=virtio"]
         return command
 
 
-def prepare(system, raftkv):
+def prepare(system, raftkv, many_groups):
     """Adds the files of the test to a Debian system. The recipe itself installs the program and the unit."""
     for name, text in FILES.items():
         (system / name).parent.mkdir(parents=True, exist_ok=True)
         (system / name).write_text(text)
     shutil.copy(raftkv, system / "opt/raftkv")
+    shutil.copy(many_groups, system / "opt/many_groups")
     shutil.copy(REPOSITORY / ".ci/power/guest", system / "opt")
     shutil.copytree(REPOSITORY / "docs/deploy", system / "root/docs/deploy", dirs_exist_ok=True)
     # No unit here comes from a generator, and they delay each boot by seconds.
@@ -129,6 +135,15 @@ def eventually(action):
             time.sleep(1)
 
 
+def request(connection, method, path, body=None):
+    connection.request(method, path, body)
+    response = connection.getresponse()
+    text = response.read().decode()
+    if response.status != 200:
+        raise Failure(f"{path}: {response.status} {text}")
+    return text
+
+
 def free_ports(count):
     listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [listener.getsockname()[1] for listener in listeners]
@@ -140,9 +155,12 @@ def free_ports(count):
 REPOSITORY = Path(__file__).resolve().parents[2]
 ETCD_PORT = 2379
 HTTP_PORT = 9001
+HOST_PORT = 7710
 TIMEOUT_SECONDS = 180
 # A segment of the log takes a 16th of the disk, so a small disk gets new segments often.
 DISK_BYTES = 64 << 20
+# A host only uses its journal while it has more than 64 MiB of free space.
+HOST_DISK_BYTES = 512 << 20
 # The options give ext4 the blocks of a large disk, and permit an XFS below 300 MB.
 FORMAT = {"ext4": ["mkfs.ext4", "-b", "4096"], "XFS": ["mkfs.xfs", "--unsupported"]}
 # Separates the output of a script from its exit code.

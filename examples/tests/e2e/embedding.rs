@@ -12,7 +12,7 @@ mod job_queue;
 mod sqlite;
 
 /// Cargo builds the examples next to the programs. `cargo test --test e2e` doesn't build them.
-fn example(name: &str) -> PathBuf {
+pub fn example(name: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_BIN_EXE_server")).with_file_name("examples").join(name);
     assert!(path.exists(), "{} is missing: run cargo build-examples", path.display());
     path
@@ -54,7 +54,7 @@ fn the_counter_is_the_same_on_three_servers() {
 }
 
 /// Returns the body of the response to a successful request.
-fn request(port: u16, request: &str, body: &str) -> Option<String> {
+pub fn request(port: u16, request: &str, body: &str) -> Option<String> {
     let response = http(port, request, "", body).and_then(std::io::read_to_string).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
     head.starts_with("HTTP/1.1 200").then(|| body.into())

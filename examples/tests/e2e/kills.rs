@@ -1,4 +1,5 @@
-//! Kills servers at random moments, hundreds of times, while clients write, and snapshots and log compaction run.
+//! Kills servers at random moments, hundreds of times, while clients write, and snapshots and log compaction run. One
+//! test runs the key-value store, and the other one hosts with many groups, which share a journal.
 //!
 //! ```text
 //! .ci/long kills    # KILLS=200, some minutes
@@ -9,7 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::support::{Cluster, Process, random_below, wait_for};
+use crate::embedding::example;
+use crate::many_groups::{Clients, GROUPS, Hosts};
+use crate::support::{Cluster, Process, random_below, wait_for, wait_until};
 
 const WRITERS: u64 = 3;
 
@@ -77,10 +80,14 @@ fn names(cluster: &Cluster, id: u16) -> Vec<String> {
     files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
+fn kill_count() -> u64 {
+    std::env::var("KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(200)
+}
+
 #[test]
 #[ignore = "takes minutes: run .ci/long kills"]
 fn p2_two_hundred_kills_under_load() {
-    let kills: u64 = std::env::var("KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(200);
+    let kills = kill_count();
     let start = Instant::now();
     let mut cluster = Cluster::start_with(3, &["--snapshot-mib=2"]);
     let stop = Arc::new(AtomicBool::new(false));
@@ -113,4 +120,77 @@ fn p2_two_hundred_kills_under_load() {
         start.elapsed(),
         last["last"]
     );
+}
+
+const HOSTS: [u16; 3] = [1, 2, 3];
+
+/// The journal only shares a sync between concurrent writes.
+const HOST_WRITERS: usize = 32;
+
+#[test]
+#[ignore = "takes minutes: run .ci/long kills"]
+fn p2_hosts_with_many_groups_lose_no_write_and_reset_no_group_when_they_are_killed() {
+    let start = Instant::now();
+    let mut hosts = Hosts::new(3);
+    let clients = hosts.clients();
+    start_hosts(&mut hosts, &HOSTS);
+    HOSTS.into_iter().for_each(|id| hosts.wait_until_open(id));
+
+    std::thread::scope(|scope| {
+        let killer = scope.spawn(|| (0..kill_count()).for_each(|kill| kill_hosts(&mut hosts, &clients, kill)));
+        // The writers also end if the killer panics.
+        let write_until_done = || {
+            while !killer.is_finished() {
+                write_to_random_group(&clients);
+            }
+        };
+        std::thread::scope(|writers| (0..HOST_WRITERS).for_each(|_| drop(writers.spawn(write_until_done))));
+    });
+
+    for id in HOSTS {
+        clients.assert_stored(id);
+        hosts.assert_healthy(id);
+    }
+    println!(
+        "{} kills in {:?}: each host has all {} acknowledged writes of {GROUPS} groups",
+        kill_count(),
+        start.elapsed(),
+        clients.acknowledged_count()
+    );
+}
+
+/// Kills one host or all of them while they use their journals, and waits until they have opened their groups again.
+fn kill_hosts(hosts: &mut Hosts, clients: &Clients, kill: u64) {
+    let victims = if kill.is_multiple_of(3) { HOSTS.to_vec() } else { vec![1 + random_below(3) as u16] };
+    wait_until("the hosts to use their journals", || victims.iter().all(|id| hosts.uses_journal(*id)));
+    let goal = clients.acknowledged_count() + 1 + random_below(1_000);
+    wait_until("more acknowledged writes", || clients.acknowledged_count() >= goal);
+    hosts.kill(&victims);
+    start_hosts(hosts, &victims);
+
+    // A second kill may interrupt the replay, or the creation of the next journal and its markers. Their times depend
+    // on the machine, so the delay varies from a millisecond to a second.
+    if kill.is_multiple_of(4) {
+        std::thread::sleep(Duration::from_millis(random_below(2 << random_below(10))));
+        hosts.kill(&victims);
+        start_hosts(hosts, &victims);
+    }
+    victims.iter().for_each(|id| hosts.wait_until_open(*id));
+    if kill % 20 == 19 {
+        println!("{} kills, {} acknowledged writes", kill + 1, clients.acknowledged_count());
+    }
+}
+
+fn start_hosts(hosts: &mut Hosts, ids: &[u16]) {
+    ids.iter().for_each(|id| hosts.start(*id, &example("many_groups")));
+}
+
+fn write_to_random_group(clients: &Clients) {
+    let group = 1 + random_below(GROUPS);
+    // Every eighth group also gets long writes, so that it switches between the journal and its own files.
+    let is_long = group.is_multiple_of(8) && random_below(2) == 0;
+    let bytes = if is_long { LONG_BYTES as u64 } else { random_below(2_000) };
+    if clients.write(1 + random_below(3) as u16, group, bytes).is_none() {
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
 }

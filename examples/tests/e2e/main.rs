@@ -38,6 +38,7 @@ mod leases;
 mod lineages;
 mod locks;
 mod manifest;
+mod many_groups;
 mod members;
 mod moves;
 mod narrow_links;

@@ -1,4 +1,4 @@
-//! Upgrades of the key-value store.
+//! Upgrades of the key-value store, and of a host with many groups.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft_core::status::Notice;
 use serde_json::{Value, json};
 
+use crate::many_groups::{Clients, GROUPS, Hosts};
 use crate::redis_keys::assert_transactions_work;
 use crate::support::{Cluster, Process, contents, run_program, wait_for, wait_until};
 
@@ -164,6 +165,57 @@ fn servers_of_both_releases_found_a_cluster_together() {
             cluster.start_server(id);
         }
         wait_until("a healthy cluster", || cluster.client(1, &["status"]).status.success());
+    }
+}
+
+/// The host is the only voter of its groups, so no peer can hide a loss. The refusal is that of release 0.5.0: a later
+/// one replays the journal instead.
+#[test]
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn a_host_with_many_groups_is_rolled_back_after_a_clean_stop_but_not_after_a_crash() {
+    let [old, new] = releases().map(|programs| programs.join("many_groups"));
+    let mut hosts = Hosts::new(1);
+    let clients = hosts.clients();
+    let start_and_check = |hosts: &mut Hosts, program: &Path| {
+        hosts.start(1, program);
+        hosts.wait_until_open(1);
+        clients.assert_stored(1);
+        (1..=GROUPS).for_each(|group| drop(wait_for("a write", || clients.write(1, group, 0))));
+    };
+    start_and_check(&mut hosts, &old);
+    hosts.stop(1);
+
+    // A clean stop moves the journaled writes to the files of the groups.
+    start_and_check(&mut hosts, &new);
+    write_to_journal(&hosts, &clients);
+    hosts.stop(1);
+    start_and_check(&mut hosts, &old);
+    hosts.stop(1);
+
+    // After a crash, those files are incomplete, and the old release must refuse each group.
+    start_and_check(&mut hosts, &new);
+    write_to_journal(&hosts, &clients);
+    hosts.kill(&[1]);
+    let mut refusing = Process::start(&mut hosts.command(1, &old));
+    assert_eq!(refusing.wait().code(), Some(1), "{refusing:?}");
+    refusing.wait_for_log("not all groups could be opened");
+    for group in 1..=GROUPS {
+        refusing.wait_for_line(&[&format!("group {group} cannot be opened"), "has format version 15"]);
+    }
+
+    // The new release replays the journal, which makes the rollback possible again.
+    for program in [&new, &old] {
+        start_and_check(&mut hosts, program);
+        hosts.stop(1);
+    }
+}
+
+/// Gives each group of host 1 an acknowledged write that is only stored in the journal.
+fn write_to_journal(hosts: &Hosts, clients: &Clients) {
+    for group in 1..=GROUPS {
+        wait_until("a journaled write", || {
+            clients.write(1, group, 0).is_some_and(|padding| hosts.is_only_journaled(1, group, &padding))
+        });
     }
 }
 
