@@ -443,7 +443,8 @@ impl BlockLog<FileDisk> {
         let snapshot = self.contents.snapshots.file().map(|file| (String::from(file), 0));
         let mut files =
             self.segments.durable_lengths(self.durable.position).chain(snapshot).chain([(String::from(SEAL), 0)]);
-        files.try_for_each(|(file, len)| self.disk.check_file(&file, len))
+        files.try_for_each(|(file, len)| self.disk.check_file(&file, len))?;
+        self.disk.check_marker()
     }
 
     /// Waits until all writes are durable, seals the log, and releases the directory.

@@ -21,7 +21,7 @@ mod lock;
 mod mem;
 mod read_only;
 
-pub(crate) use file::{DAMAGED_JOURNAL, DELETED, GROUPS, JOURNAL, TYPE, create_dir};
+pub(crate) use file::{DAMAGED_JOURNAL, DELETED, GROUPS, JOURNAL, MARKER, TYPE, create_dir};
 pub use file::{FileDisk, HostDirectory, JournalContents, JournaledWrites};
 pub(crate) use lock::LOCK_NAME;
 pub use mem::MemDisk;

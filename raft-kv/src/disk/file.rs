@@ -44,6 +44,7 @@ pub use host::HostDirectory;
 pub(crate) use host::{DELETED, GROUPS, TYPE};
 pub use journal::JournalContents;
 pub(crate) use journal::{DAMAGED_JOURNAL, JOURNAL, MARKER};
+use open_files::DescriptorCache;
 use queue::{Owner, PreparedFile, QueuedOperation, WriteQueue};
 use resources::Resources;
 
@@ -106,7 +107,10 @@ impl FileDisk {
             sync_dir(&archive)?;
         }
         sync_dir(&dir)?;
-        let directory = Arc::new(Directory::new(&dir, Arc::clone(&resources.descriptors)));
+        // The journal keeps its few files open, whatever the groups do. It can't wait for a descriptor to read them.
+        let own_descriptors = || Arc::new(DescriptorCache::new(Arc::clone(&resources.device)));
+        let descriptors = if owner.is_some() { Arc::clone(&resources.descriptors) } else { own_descriptors() };
+        let directory = Arc::new(Directory::new(&dir, descriptors));
         for (name, entry) in &names {
             directory.add(entry.file, name);
         }
@@ -130,6 +134,15 @@ impl FileDisk {
     /// found, and a replay has removed each one whose journal is intact.
     pub(crate) fn check_complete(&self) -> Result<(), DiskError> {
         if self.holds(MARKER) { Err(DiskError::JournalLost { dir: self.place() }) } else { Ok(()) }
+    }
+
+    /// Checks that nobody has deleted the marker of the journal. A replay would skip the group without it.
+    pub(crate) fn check_marker(&self) -> Result<(), DiskError> {
+        let Some(marker) = self.queue.marker() else { return Ok(()) };
+        let path = self.dir.join(MARKER);
+        // The group may have left the journal meanwhile.
+        let is_missing = matches!(path.try_exists(), Ok(false)) && self.queue.marker() == Some(marker);
+        if is_missing { Err(DiskError::NoFile { place: self.place_of(MARKER) }) } else { Ok(()) }
     }
 
     /// Checks that the directory still has this file, and not another one or one of less than `len` bytes under its

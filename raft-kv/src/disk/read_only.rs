@@ -11,9 +11,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::file::{Backlog, MARKER, entries};
+use super::file::{Backlog, entries};
 use super::lock::{DirectoryLock, LOCK_NAME, lock_path};
-use super::{Disk, DiskError, FileOperation, JournaledWrites};
+use super::{Disk, DiskError, FileOperation, JournaledWrites, MARKER};
 use crate::system::FileExt as _;
 
 /// The files of a directory and optionally of one subdirectory, whose files have lower precedence.

@@ -135,7 +135,7 @@ impl Neighbours {
         let group = self.options.group;
         let group_dir = HostDirectory::group_dir(&dir, group);
         let has_data = || format!("{} has the files of a cluster: start server {id}", dir.display());
-        // This leaves the files of a server with data untouched, and doesn't read its whole log.
+        // This spares most servers with data the opening of their files, and doesn't read a whole log.
         if Inspection::has_sealed_blocks(&group_dir) || HostDirectory::was_deleted(&dir, group) {
             return Err(has_data().into());
         }

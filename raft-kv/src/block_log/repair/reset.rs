@@ -20,7 +20,7 @@ use super::super::segments::{ARCHIVE, PARTIAL};
 use super::super::{BlockLog, LogOptions, OpenError};
 use super::{DAMAGED, REPAIRING};
 use crate::block::Genesis;
-use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, TYPE, create_dir};
+use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, MARKER, TYPE, create_dir};
 use crate::system;
 
 /// Marker file: a reset must be completed.
@@ -116,6 +116,11 @@ pub fn reset(
         if !disk.holds(mark) {
             disk.settle(&[FileOperation::Create { file: mark }])?;
         }
+    }
+
+    // With the marker of a lost journal, no tool would read the old files.
+    if disk.holds(MARKER) {
+        disk.settle(&[FileOperation::Remove { file: MARKER }])?;
     }
 
     let free = (1_u64..).map(|number| format!("{ASIDE_PREFIX}{number}")).find(|name| !dir.join(name).exists());

@@ -300,7 +300,13 @@ impl HostDirectory {
 
     /// Returns the groups that have an entry in `groups` or `deleted`. Names that are not numbers are ignored.
     fn groups_in(&self, folder: &str) -> Result<BTreeSet<GroupId>, DiskError> {
-        Ok(names_in(&self.root.join(folder))?.iter().filter_map(|name| name.parse().ok().map(GroupId)).collect())
+        // Unlike `names_in`, this includes symbolic links, through which a group can be opened too.
+        let dir = self.root.join(folder);
+        let entries: Vec<_> = match fs::read_dir(&dir).and_then(Iterator::collect) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries.map_err(|error| DiskError::io("list", &dir, &error))?,
+        };
+        Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(GroupId)).collect())
     }
 }
 

@@ -15,22 +15,26 @@
 //! first record, and the journal keeps everything from the oldest hold on. When that reaches half of the limit, the
 //! journal asks the oldest holders for checkpoints. At the limit, it refuses writes, which then go to the groups' files.
 //!
+//! A member *leaves* with a checkpoint and the removal of its marker, which needs nothing from the journal. It does so
+//! when it's closed, after some time, and if the journal fails. A failure is final: the journal is never written again,
+//! and the writes that were waiting for it only count as durable once the groups' own files have them.
+//!
 //! * `queue/journaling.rs` is the group's side: it chooses where a write goes, and makes the checkpoints.
 //! * `journal/files.rs` stores the batches, `journal/record.rs` encodes them, and `journal/marker.rs` has the marker.
 //! * `journal/writer.rs` is the thread, and `journal/replay.rs` completes the files of the groups after a crash.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use raft_core::GroupId;
-use tracing::{Span, warn};
+use tracing::{Span, error};
 
 use super::DiskError;
 use super::directory::remove_tree;
-use super::queue::WriteQueue;
+use super::queue::{Request, WriteQueue};
 use super::resources::Resources;
 
 mod files;
@@ -60,12 +64,12 @@ pub(super) struct Journal {
     dir: PathBuf,
     pub(super) limits: JournalLimits,
     resources: Arc<Resources>,
-    /// The id of the journal, once a group has tried to join it. It's `None` if the journal couldn't be created.
-    id: OnceLock<Option<u64>>,
-    /// The thread has this lock while it writes. `None` before the first group joins, and after `close`.
+    /// The id of the journal, once it has been created.
+    id: OnceLock<u64>,
+    /// The thread has this lock while it writes. `None` before the first group joins, and after the last use.
     files: Mutex<Option<JournalFiles>>,
     state: Mutex<JournalState>,
-    /// Wakes the thread for the first record of a batch, and for `close`.
+    /// Wakes the thread for the first record of a batch, after a member has left, and for `close`.
     has_work: Condvar,
     /// Signals that a batch is durable, or that the journal has failed.
     has_synced: Condvar,
@@ -80,8 +84,8 @@ pub(super) struct JournalLimits {
     pub bytes: u64,
     /// The most bytes in the backlog of one group.
     pub backlog_bytes: usize,
-    /// A hold of this age gets a checkpoint, at the latest when it's twice as old.
-    pub age: Duration,
+    /// The time after which a member leaves. It joins again with its next append.
+    pub membership: Duration,
     /// The time from a batch to the seal that covers it.
     pub seal_delay: Duration,
 }
@@ -100,18 +104,22 @@ struct JournalState {
     end: u64,
     /// The holds by their positions.
     holds: BTreeMap<u64, Hold>,
-    /// The number of members that have ever joined.
-    members: u64,
+    /// The members by their numbers, each with the time at which it must leave.
+    members: BTreeMap<u64, (Weak<WriteQueue>, Instant)>,
+    /// The number of the last member that has joined.
+    last_member: u64,
+    /// Whether a member has left since the thread last looked at them.
+    has_lost_member: bool,
     stranded: BTreeMap<GroupId, Stranded>,
-    /// The first failure, after which no batch is written.
-    failed: Option<DiskError>,
+    /// After a failure, no batch is written.
+    has_failed: bool,
     is_closed: bool,
 }
 
 /// A write that waits for its batch.
 #[derive(Debug)]
 struct Waiter {
-    queue: Arc<WriteQueue>,
+    queue: Weak<WriteQueue>,
     /// The queue is durable up to this ticket once the batch is.
     ticket: u64,
 }
@@ -121,9 +129,7 @@ struct Waiter {
 struct Hold {
     /// The batch that has the record.
     batch: u64,
-    since: Instant,
-    /// `None` once the group is stranded.
-    queue: Option<Arc<WriteQueue>>,
+    queue: Weak<WriteQueue>,
 }
 
 /// A group's place in the journal, which its queue keeps.
@@ -168,21 +174,22 @@ impl Journal {
         }
         let state = self.state.lock();
         // The journal of an earlier process is in the way as long as a group needs it.
-        let has_files = self.id.get().map_or(state.stranded.is_empty(), Option::is_some);
+        let has_files = self.id.get().is_some() || state.stranded.is_empty();
         has_files && self.has_room(&state, 0)
     }
 
     /// Returns a new member, which must store its marker before it appends. The first call creates the journal, and
-    /// blocks. Returns `None` if that has failed.
-    pub(super) fn join(self: &Arc<Self>) -> Option<Member> {
-        let start = || {
-            let _entered = self.span.enter();
-            self.start().inspect_err(|error| warn!("the groups can't share their syncs in this run: {error}")).ok()
-        };
-        let journal = (*self.id.get_or_init(start))?;
+    /// blocks. Returns `None` if the journal can't be used.
+    pub(super) fn join(self: &Arc<Self>, queue: &Arc<WriteQueue>) -> Option<Member> {
+        let journal = self.id.get().copied().or_else(|| self.start())?;
         let mut state = self.state.lock();
-        state.members += 1;
-        Some(Member { marker: Marker { journal, member: state.members }, hold: None, last_batch: 0 })
+        if state.has_failed {
+            return None;
+        }
+        state.last_member += 1;
+        let member = state.last_member;
+        state.members.insert(member, (Arc::downgrade(queue), Instant::now() + self.limits.membership));
+        Some(Member { marker: Marker { journal, member }, hold: None, last_batch: 0 })
     }
 
     /// Adds a write to the open batch, and returns `true` unless the journal refuses it. When the batch is durable, so
@@ -200,13 +207,13 @@ impl Journal {
         }
         if member.hold.is_none() {
             let position = *member.hold.insert(state.end);
-            let hold = Hold { batch: state.taken_batches + 1, since: Instant::now(), queue: Some(Arc::clone(queue)) };
+            let hold = Hold { batch: state.taken_batches + 1, queue: Arc::downgrade(queue) };
             state.holds.insert(position, hold);
         }
         let number = member.marker.member;
         member.last_batch =
             self.add_record(&mut state, |out| record::encode_write(number, write.file, write.offset, write.bytes, out));
-        state.waiters.push(Waiter { queue: Arc::clone(queue), ticket });
+        state.waiters.push(Waiter { queue: Arc::downgrade(queue), ticket });
         true
     }
 
@@ -215,54 +222,89 @@ impl Journal {
     ///
     /// A full journal accepts this record, because each hold needs at most one.
     pub(super) fn record_checkpoint(&self, member: &mut Member) {
-        self.release(member);
-        let number = member.marker.member;
-        member.last_batch = self.add_record(&mut self.state.lock(), |out| record::encode_checkpoint(number, out));
-    }
-
-    /// Ends the hold of a member whose own files have all its writes.
-    pub(super) fn release(&self, member: &mut Member) {
-        if let Some(position) = member.hold.take() {
-            self.state.lock().holds.remove(&position);
-        }
-    }
-
-    /// Blocks until all records of a member are durable.
-    pub(super) fn wait_for(&self, member: Member) -> Result<(), DiskError> {
         let mut state = self.state.lock();
-        while state.durable_batches < member.last_batch {
-            if let Some(error) = &state.failed {
-                return Err(error.clone());
-            }
-            self.has_synced.wait(&mut state);
+        if let Some(position) = member.hold.take() {
+            state.holds.remove(&position);
         }
-        Ok(())
+        let number = member.marker.member;
+        member.last_batch = self.add_record(&mut state, |out| record::encode_checkpoint(number, out));
     }
 
-    /// Ends the thread, and removes the files unless a group is stranded. All groups must be closed.
+    /// Forgets a member that has no marker.
+    pub(super) fn leave(&self, member: Member) {
+        let mut state = self.state.lock();
+        if let Some(position) = member.hold {
+            state.holds.remove(&position);
+        }
+        state.members.remove(&member.marker.member);
+        state.has_lost_member = true;
+        self.has_work.notify_one();
+    }
+
+    /// Blocks until all records of a member are durable, and returns `true`. Returns `false` if the journal has failed,
+    /// or once `may_wait` does.
+    pub(super) fn wait_for(&self, member: Member, may_wait: impl Fn() -> bool) -> bool {
+        loop {
+            let mut state = self.state.lock();
+            let is_pending = |state: &mut JournalState| state.durable_batches < member.last_batch;
+            self.has_synced.wait_while_for(&mut state, |state| is_pending(state) && !state.has_failed, WAIT_STEP);
+            if !is_pending(&mut state) || state.has_failed {
+                return !state.has_failed;
+            }
+            drop(state);
+            if !may_wait() {
+                return false;
+            }
+        }
+    }
+
+    /// Ends the thread, and removes the files unless a group is stranded. No group may be a member.
     pub(super) fn close(&self) {
         self.state.lock().is_closed = true;
         self.has_work.notify_one();
-        // This waits for a write in progress. Joining the thread wouldn't do, because this may be that thread.
-        if self.files.lock().take().is_some() {
+        // This waits for a write in progress. Joining the thread wouldn't do, because this may be that thread. The lock
+        // also keeps the host from releasing its directory while the thread removes the files.
+        let mut files = self.files.lock();
+        if files.take().is_some() {
             self.remove_if_unneeded();
         }
     }
 
-    /// Creates the files and starts the thread. Returns the id of the journal.
-    fn start(self: &Arc<Self>) -> Result<u64, DiskError> {
+    /// Creates the files and starts the thread, unless another member has. Returns the id of the journal.
+    fn start(self: &Arc<Self>) -> Option<u64> {
+        let mut files = self.files.lock();
+        if self.id.get().is_none() && !self.state.lock().has_failed {
+            match self.create() {
+                Ok(created) => drop(self.id.set(files.insert(created).id())),
+                // The next member tries again.
+                Err(DiskError::Exhausted { .. }) => {}
+                Err(error) => self.fail(&error),
+            }
+        }
+        self.id.get().copied()
+    }
+
+    fn create(self: &Arc<Self>) -> Result<JournalFiles, DiskError> {
         // The journal of an earlier process is still there if one of its groups couldn't be replayed at the start.
         remove_tree(&self.dir)?;
         let files =
             JournalFiles::create(&self.dir, self.limits.segment_bytes(), &self.resources).map_err(disk_error)?;
-        let id = files.id();
-        *self.files.lock() = Some(files);
 
         let journal = Arc::clone(self);
-        let spawned =
-            std::thread::Builder::new().name("block-log-journal".into()).spawn(move || journal.write_batches());
+        let spawned = std::thread::Builder::new().name("block-log-journal".into()).spawn(move || journal.run());
         spawned.map_err(|error| DiskError::io("start a thread for", &self.dir, &error))?;
-        Ok(id)
+        Ok(files)
+    }
+
+    /// Stops the journal for good (fault D3), and lets its members leave.
+    fn fail(&self, error: &DiskError) {
+        self.span.in_scope(|| error!("the journal has failed, so each group syncs its own files in this run: {error}"));
+        let mut state = self.state.lock();
+        state.has_failed = true;
+        let members: Vec<_> = state.members.values().filter_map(|(queue, _)| queue.upgrade()).collect();
+        drop(state);
+        self.has_synced.notify_all();
+        members.iter().for_each(|queue| queue.request(Request::Leave));
     }
 
     /// Removes the files unless a group is stranded. No group may be open.
@@ -276,10 +318,9 @@ impl Journal {
     /// Whether the journal can take this many bytes.
     fn has_room(&self, state: &JournalState, bytes: usize) -> bool {
         let held = state.holds.keys().next().map_or(0, |oldest| state.end - oldest);
-        // A journal that runs out of space would stop all its members, so it stays far from that. The groups' own logs
-        // have reserves for a disk that is almost full.
+        // The last free bytes are for the groups' own logs, and for the checkpoints.
         let has_space = self.resources.device.unclaimed_bytes() >= self.limits.bytes;
-        state.failed.is_none() && held + bytes as u64 <= self.limits.bytes && has_space
+        !state.has_failed && held + bytes as u64 <= self.limits.bytes && has_space
     }
 
     /// Lets `encode` append a record to the open batch, and returns the number of that batch.
@@ -302,8 +343,9 @@ impl JournalLimits {
         bytes: 64 << 20,
         // A group pauses during its checkpoint, and a cloud disk writes this much in about 10 ms.
         backlog_bytes: 1 << 20,
-        // The scrub doesn't check the journal, so writes must not stay there for ever.
-        age: Duration::from_mins(30),
+        // The scrub doesn't check the journal, so an idle group must not depend on it for ever. Leaving and joining take
+        // six syncs.
+        membership: Duration::from_mins(30),
         // The same delay as for the seal of a group.
         seal_delay: Duration::from_millis(80),
     };
@@ -316,3 +358,7 @@ impl JournalLimits {
 
 /// The size of the frame and the block around a batch. It counts towards the limit, because a batch may be tiny.
 const BATCH_HEADER_BYTES: u64 = 86;
+
+/// How often a member that waits for the journal checks whether it's being closed. The journal may be waiting for a file
+/// descriptor, which only that frees.
+const WAIT_STEP: Duration = Duration::from_millis(100);

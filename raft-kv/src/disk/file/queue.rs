@@ -34,6 +34,7 @@ mod operation;
 mod spare;
 
 use journaling::Journaling;
+pub(super) use journaling::Request;
 pub(super) use operation::{QueuedOperation, perform};
 pub(super) use spare::PreparedFile;
 
@@ -139,7 +140,7 @@ impl WriteQueue {
 
         let mut queue = self.queue.lock();
         self.job_ended.wait_while(&mut queue, |queue| queue.is_scheduled || queue.is_preparing);
-        self.strand(&mut queue);
+        self.strand(queue);
     }
 
     /// Marks the queue as failed, and returns its first error, which may be an earlier one.
@@ -148,7 +149,7 @@ impl WriteQueue {
     }
 
     /// Tells the group that the result of [`durable`](Self::durable) has changed.
-    pub(super) fn wake_owner(&self) {
+    fn wake_owner(&self) {
         if let Some(Err(error)) = self.owner.as_ref().map(|owner| catch_panic(&owner.notify)) {
             self.fail(error);
         }

@@ -7,6 +7,9 @@ use super::*;
 use crate::system::tests::{drop_privileges, set_mode};
 
 mod groups;
+mod journal;
+mod model;
+mod simulated;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -306,7 +309,9 @@ fn a_prepared_file_is_only_allocated_if_it_is_short_or_the_log_has_large_group_c
         ("receiving-1", 2 << 20, LONG, true),
     ] {
         let mut test_disk = test_disk();
+        test_disk.results.send(Ok(())).unwrap();
         test_disk.disk.settle(&[FileOperation::Create { file }]).unwrap();
+        assert_eq!(test_disk.began(), format!("create {file}"));
         test_disk.disk.submit(write(file, 0, &vec![1; bytes])).unwrap();
         test_disk.allow(&[&format!("write {bytes} at 0 of {file}"), &format!("sync {file}")]);
         wait_durable(&mut test_disk.disk, &test_disk.notified, 1);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_core::error::StorageError;
 use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
-use raft_core::{Configuration, Entry, LogIndex, Payload, Storage as _, Term};
+use raft_core::{Configuration, Entry, LogIndex, NodeId, Payload, Storage as _, Term};
 
 use super::super::directory::create_dir;
 use super::super::resources::Resources;
@@ -54,10 +54,15 @@ impl JournalFiles {
         self.write(WriteOp::Append { entries: [entry].into(), digests: None })
     }
 
-    /// Records where the journal ends, so that damage to its last batches isn't taken for a torn write.
+    /// Records where the journal ends, so that damage to its last batches isn't taken for a torn write. Fails if
+    /// somebody has deleted one of its files, which a write wouldn't reveal (fault D12).
     pub(super) fn seal(&mut self) -> Result<(), StorageError> {
         self.log.seal(LogIndex(0));
-        self.log.persisted().map(drop)
+        self.log.persisted()?;
+        match self.log.check_files() {
+            Err(error @ (DiskError::NoFile { .. } | DiskError::PastEnd { .. })) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Gives up the batches up to this number. Each later call of a method deletes or reuses one of their files.
@@ -70,7 +75,7 @@ impl JournalFiles {
             last_included_index: index,
             last_included_term: TERM,
             digest: self.log.digest(index)?,
-            ..SnapshotMeta::genesis(Configuration::new([]))
+            ..SnapshotMeta::genesis(Configuration::new([VOTER]))
         };
         self.write(WriteOp::SnapshotChunk(SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true }.into()))?;
         self.write(WriteOp::InstallSnapshot { index, keep_from: Some(index.next()) })
@@ -106,7 +111,7 @@ impl StoredJournal {
     }
 }
 
-/// Converts an error of the journal for the groups that depend on it.
+/// Converts an error of the journal for its host.
 pub(super) fn disk_error(error: impl Into<OpenError>) -> DiskError {
     match error.into() {
         OpenError::Disk(error) => error,
@@ -121,8 +126,9 @@ fn genesis() -> Genesis {
     Genesis::new(ClusterId(*b"host journal 001"), Configuration::new([]))
 }
 
-/// The term of all blocks, which has no meaning here.
+// A block needs a term, and a snapshot needs a voter. Neither has a meaning here.
 const TERM: Term = Term(1);
+const VOTER: NodeId = NodeId(1);
 
 /// Bounds the batches that a replay has in memory, beside the writes that they contain.
 const READ_BYTES: usize = 1 << 20;

@@ -17,7 +17,6 @@ use raft_core::error::StorageError;
 use tracing::warn;
 
 use super::super::backlog::Backlog;
-use super::super::directory::{parent, sync_dir};
 use super::super::resources::WRITERS_MAX;
 use super::files::{StoredJournal, disk_error};
 use super::marker::{MARKER, Marker};
@@ -45,8 +44,12 @@ impl Journal {
         }
         let journal = match StoredJournal::read(&self.dir, self.limits.segment_bytes(), &self.resources) {
             Ok(journal) => Arc::new(journal),
-            Err(error @ (OpenError::Missing { .. } | OpenError::Storage(StorageError::Damaged { .. }))) => {
-                return self.set_aside(&error, dirs);
+            // A crash during its creation or removal leaves an incomplete journal, but no marker.
+            Err(_) if !has_marker(dirs) => return self.retire(dirs),
+            Err(OpenError::Missing { .. }) => return self.retire(dirs),
+            Err(OpenError::Storage(StorageError::Damaged { place, .. })) => {
+                warn!("the journal is damaged: {place}");
+                return self.retire(dirs);
             }
             Err(error) => return Err(disk_error(error)),
         };
@@ -74,8 +77,7 @@ impl Journal {
             }
             replay_remaining();
         });
-        self.remove_if_unneeded();
-        Ok(())
+        if self.state.lock().stranded.is_empty() { self.retire(dirs) } else { Ok(()) }
     }
 
     /// Completes the files of a group if it's stranded. The caller must keep others from opening the group.
@@ -107,11 +109,9 @@ impl Journal {
     pub(in crate::disk::file) fn strand(&self, group: GroupId, member: Member, backlog: Backlog) {
         let contents = JournalContents([(member.marker.member, backlog)].into());
         let journal = Arc::new(StoredJournal { id: member.marker.journal, contents });
-        let mut state = self.state.lock();
-        let queue = member.hold.and_then(|position| state.holds.get_mut(&position)?.queue.take());
-        state.stranded.insert(group, Stranded { journal, hold: member.hold });
-        drop(state);
-        drop(queue);
+        self.state.lock().stranded.insert(group, Stranded { journal, hold: member.hold });
+        // The hold stays.
+        self.leave(Member { hold: None, ..member });
     }
 
     /// Gives up the writes of a stranded group, because it was replayed or deleted.
@@ -122,10 +122,10 @@ impl Journal {
         }
     }
 
-    /// Moves a damaged journal out of the way of the next one. It's kept for the operator if any group depends on it.
-    fn set_aside(&self, damage: &OpenError, dirs: &BTreeMap<GroupId, PathBuf>) -> Result<(), DiskError> {
-        // A crash during its creation or removal also leaves an incomplete journal, but no marker.
-        if dirs.values().all(|dir| matches!(dir.join(MARKER).try_exists(), Ok(false))) {
+    /// Makes room for the next journal. The old one is kept for the operator if a group still has a marker, because it may
+    /// have the only copy of that group's writes.
+    fn retire(&self, dirs: &BTreeMap<GroupId, PathBuf>) -> Result<(), DiskError> {
+        if !has_marker(dirs) {
             self.remove_if_unneeded();
             return Ok(());
         }
@@ -133,11 +133,12 @@ impl Journal {
         let mut names = (1_u64..).map(|number| self.dir.with_file_name(format!("{DAMAGED_JOURNAL}{number}")));
         let aside = names.find(|path| !path.exists()).unwrap_or_default();
         std::fs::rename(&self.dir, &aside).map_err(|error| DiskError::io("rename", &self.dir, &error))?;
-        let place = match damage {
-            OpenError::Storage(StorageError::Damaged { place, .. }) => place,
-            _ => "its files are missing",
-        };
-        warn!("the journal is damaged ({place}), and is now in {}: its groups must be reset", aside.display());
-        sync_dir(parent(&aside))
+        warn!("some groups can't get their writes from the journal, which is now in {}", aside.display());
+        Ok(())
     }
+}
+
+/// Whether any of these directories may have a marker.
+fn has_marker(dirs: &BTreeMap<GroupId, PathBuf>) -> bool {
+    dirs.values().any(|dir| !matches!(dir.join(MARKER).try_exists(), Ok(false)))
 }

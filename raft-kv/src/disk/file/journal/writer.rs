@@ -1,20 +1,19 @@
 //! The thread of the journal: writes the batches, seals the journal, and keeps it short.
 
-use std::mem::{replace, take};
-use std::sync::Arc;
+use std::mem::{replace, swap};
 use std::time::Instant;
 
 use raft_core::error::StorageError;
 
-use super::super::queue::catch_panic;
+use super::super::queue::{Request, catch_panic};
 use super::files::{JournalFiles, disk_error};
-use super::{Journal, Waiter};
+use super::{Journal, JournalState, Waiter};
 use crate::disk::DiskError;
 
 /// The progress of the thread.
 #[derive(Default)]
 struct Writer {
-    /// The writes in the batch that is being written.
+    /// Empty between batches. It's swapped with the waiters of the open batch, to reuse its memory.
     waiters: Vec<Waiter>,
     /// The time of the next seal, if a batch has none yet.
     seal_at: Option<Instant>,
@@ -23,40 +22,42 @@ struct Writer {
 }
 
 impl Journal {
-    /// Runs until the journal is closed or fails.
-    pub(super) fn write_batches(&self) {
+    /// Runs until the journal is closed, or has failed and lost all its members.
+    pub(super) fn run(&self) {
         let _entered = self.span.enter();
-        let mut writer = Writer::default();
-        let result = catch_panic(|| {
-            while self.wait_for_work(writer.seal_at) {
-                self.write_batch(&mut writer)?;
-                if writer.seal_at.is_some_and(|at| at <= Instant::now()) {
-                    writer.seal_at = None;
-                    self.with_files(JournalFiles::seal)?;
-                }
-                self.discard_batches(&mut writer)?;
-                self.request_checkpoints();
-            }
-            Ok(())
-        });
-        if let Err(error) = result.flatten() {
-            self.fail(&error, writer.waiters);
+        if let Err(error) = catch_panic(|| self.write_batches()).flatten() {
+            self.fail(&error);
+            // The disk may be full, so the files go as soon as possible.
+            self.has_work.wait_while(&mut self.state.lock(), |state| !state.members.is_empty() && !state.is_closed);
+            self.close();
         }
+    }
+
+    fn write_batches(&self) -> Result<(), DiskError> {
+        let mut writer = Writer::default();
+        while self.wait_for_work(writer.seal_at) {
+            self.write_batch(&mut writer)?;
+            if writer.seal_at.is_some_and(|at| at <= Instant::now()) {
+                writer.seal_at = None;
+                self.with_files(JournalFiles::seal)?;
+            }
+            self.discard_batches(&mut writer)?;
+            self.request_checkpoints();
+        }
+        Ok(())
     }
 
     /// Waits for a record, or until a seal or a checkpoint may be due. Returns `false` if the journal is closed.
     fn wait_for_work(&self, seal_at: Option<Instant>) -> bool {
-        let deadline = seal_at.unwrap_or_else(|| Instant::now() + self.limits.age);
+        let now = Instant::now();
         let mut state = self.state.lock();
-        self.has_work.wait_while_until(&mut state, |state| state.batch.is_empty() && !state.is_closed, deadline);
-        if state.is_closed {
-            // A queue refers to the journal, so neither would ever be dropped.
-            let waiters = take(&mut state.waiters);
-            drop(state);
-            drop(waiters);
-            return false;
-        }
-        true
+        // A member whose time is over has been asked to leave, and wakes this thread when it does.
+        let next_end = state.members.values().next().map(|(_, end)| *end).filter(|end| *end > now);
+        let deadline = seal_at.or(next_end).unwrap_or(now + self.limits.membership);
+        let is_idle = |state: &mut JournalState| state.batch.is_empty() && !state.has_lost_member && !state.is_closed;
+        self.has_work.wait_while_until(&mut state, is_idle, deadline);
+        state.has_lost_member = false;
+        !state.is_closed
     }
 
     /// Makes the open batch durable, if it has any records, and tells their groups.
@@ -67,7 +68,7 @@ impl Journal {
         }
         let next = Vec::with_capacity(state.batch.len());
         let batch = replace(&mut state.batch, next);
-        std::mem::swap(&mut state.waiters, &mut writer.waiters);
+        swap(&mut state.waiters, &mut writer.waiters);
         state.taken_batches += 1;
         drop(state);
 
@@ -79,7 +80,7 @@ impl Journal {
         self.state.lock().durable_batches += 1;
         self.has_synced.notify_all();
         for Waiter { queue, ticket } in writer.waiters.drain(..) {
-            queue.complete_journaled(ticket, now - start);
+            queue.upgrade().inspect(|queue| queue.complete_journaled(ticket, now - start));
         }
         Ok(())
     }
@@ -93,45 +94,31 @@ impl Journal {
         };
         drop(state);
 
-        let is_due = position - writer.discarded >= self.limits.segment_bytes();
-        // Discarding creates a small file. On a full disk, that would make the journal fail.
-        if is_due && self.resources.device.has_space_for(self.limits.segment_bytes()) {
-            writer.discarded = position;
-            self.with_files(|files| files.discard_through(last_unneeded))?;
+        if position - writer.discarded < self.limits.segment_bytes() {
+            return Ok(());
         }
-        Ok(())
+        writer.discarded = position;
+        self.with_files(|files| files.discard_through(last_unneeded))
     }
 
-    /// Asks the oldest holders for a checkpoint, if it's due. Each checkpoint adds a record, so the next ones follow.
+    /// Asks the oldest holders for a checkpoint, and the oldest members to leave, as far as that's due. Each of them wakes
+    /// this thread when it's done, so the next ones follow.
     fn request_checkpoints(&self) {
+        let now = Instant::now();
         let state = self.state.lock();
-        let due = state.holds.iter().take_while(|(position, hold)| {
-            state.end - *position > self.limits.bytes / 2 || hold.since.elapsed() >= self.limits.age
-        });
-        let queues: Vec<_> = due.filter_map(|(_, hold)| hold.queue.clone()).take(CHECKPOINTS_MAX).collect();
+        let holders = state.holds.iter().take_while(|(position, _)| state.end - *position > self.limits.bytes / 2);
+        let holders = holders.map(|(_, hold)| (&hold.queue, Request::Checkpoint));
+        let members = state.members.values().take_while(|(_, end)| *end <= now);
+        let due = holders.chain(members.map(|(queue, _)| (queue, Request::Leave)));
+        let requests: Vec<_> =
+            due.filter_map(|(queue, request)| Some((queue.upgrade()?, request))).take(CHECKPOINTS_MAX).collect();
         drop(state);
-        queues.iter().for_each(|queue| queue.request_checkpoint());
+        requests.into_iter().for_each(|(queue, request)| queue.request(request));
     }
 
     /// Changes the files, unless the journal is closed.
     fn with_files(&self, change: impl FnOnce(&mut JournalFiles) -> Result<(), StorageError>) -> Result<(), DiskError> {
         self.files.lock().as_mut().map_or(Ok(()), change).map_err(disk_error)
-    }
-
-    /// Stops the journal for good, with all groups that have writes in it (fault D3). `unreported` are the writes of the
-    /// batch that has failed.
-    fn fail(&self, error: &DiskError, mut unreported: Vec<Waiter>) {
-        let mut state = self.state.lock();
-        state.failed = Some(error.clone());
-        unreported.append(&mut state.waiters);
-        let holders: Vec<_> = state.holds.values().filter_map(|hold| hold.queue.as_ref().map(Arc::clone)).collect();
-        drop(state);
-
-        self.has_synced.notify_all();
-        for queue in holders.iter().chain(unreported.iter().map(|waiter| &waiter.queue)) {
-            queue.fail(error.clone());
-            queue.wake_owner();
-        }
     }
 }
 

@@ -13,9 +13,12 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
+use tracing::warn;
+
 use super::super::backlog::Backlog;
 use super::super::journal::{Journal, LogFile, LogWrite, Marker, Member};
-use super::{Owner, QueueState, QueuedOperation, WriteQueue};
+use super::{Owner, QueueState, QueuedOperation, WriteQueue, perform};
 use crate::disk::DiskError;
 
 /// The part of a queue's state that concerns the journal.
@@ -26,12 +29,21 @@ pub(super) struct Journaling {
     backlog: Arc<Backlog>,
     /// The number that the directory has for each file in the backlog.
     file_numbers: Vec<(LogFile, u64)>,
-    /// Whether the journal has asked for a checkpoint.
-    is_checkpoint_due: bool,
+    /// The work that the journal has asked for.
+    request: Option<Request>,
+    /// The ticket of the last write that went to the journal.
+    last_journaled: u64,
     /// The bytes that were appended to segments since the journal last completed a write of this group.
     appended_bytes: usize,
     /// All waiting operations after this ticket are writes to a segment or the seal.
     pub(super) last_unjournaled: u64,
+}
+
+/// Work that the journal wants from a member. Leaving includes a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::disk::file) enum Request {
+    Checkpoint,
+    Leave,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,8 +55,8 @@ enum Membership {
     Joining,
     /// The group has a marker, or may have one if its queue has failed.
     Member(Member),
-    /// The group doesn't use the journal until it's opened again.
-    Ended,
+    /// The marker couldn't be written, so the group doesn't try again until it's reopened.
+    Refused,
 }
 
 impl Journaling {
@@ -52,8 +64,8 @@ impl Journaling {
     pub(super) const fn needs_writer(&self, is_closing: bool) -> bool {
         match self.membership {
             Membership::Joining => true,
-            Membership::Member(_) => is_closing || self.is_checkpoint_due,
-            Membership::Outside | Membership::Ended => false,
+            Membership::Member(_) => is_closing || self.request.is_some(),
+            Membership::Outside | Membership::Refused => false,
         }
     }
 
@@ -134,11 +146,23 @@ impl WriteQueue {
         self.wake_owner();
     }
 
-    /// Lets a writer make a checkpoint soon. Writes continue to go to the journal until it begins.
-    pub(in crate::disk::file) fn request_checkpoint(self: &Arc<Self>) {
+    /// Lets a writer do this soon. Writes continue to go to the journal until it begins.
+    pub(in crate::disk::file) fn request(self: &Arc<Self>, request: Request) {
         let mut queue = self.queue.lock();
-        queue.journaling.is_checkpoint_due = !queue.journaling.backlog.is_empty();
+        // The journal repeats its requests, so this one may have crossed the checkpoint.
+        if request == Request::Leave || !queue.journaling.backlog.is_empty() {
+            queue.journaling.request = queue.journaling.request.max(Some(request));
+        }
         self.schedule_writer(queue);
+    }
+
+    /// The marker that the directory must have. It's `None` while a writer may be creating or removing one.
+    pub(in crate::disk::file) fn marker(&self) -> Option<Marker> {
+        let queue = self.queue.lock();
+        match queue.journaling.membership {
+            Membership::Member(member) if !queue.is_writing && queue.failed.is_none() => Some(member.marker),
+            _ => None,
+        }
     }
 
     /// Passes the write with the newest ticket to the journal, if it may go there. Returns whether it has.
@@ -191,40 +215,46 @@ impl WriteQueue {
     }
 
     /// The first part of a writer's job: does all that the journal requires before `operations` are performed.
-    pub(super) fn update_journal(&self, operations: &[QueuedOperation]) -> Result<(), DiskError> {
+    pub(super) fn update_journal(self: &Arc<Self>, operations: &[QueuedOperation]) -> Result<(), DiskError> {
         let Some(Owner { journal, .. }) = &self.owner else { return Ok(()) };
         let queue = self.queue.lock();
-        let Journaling { membership, is_checkpoint_due, ref backlog, .. } = queue.journaling;
-        let is_closing = queue.closing;
+        let Journaling { membership, request, ref backlog, .. } = queue.journaling;
+        let must_leave = queue.closing || request == Some(Request::Leave);
         let needs_checkpoint = !backlog.is_empty()
-            && (is_checkpoint_due || operations.iter().any(|operation| queue.journaling.conflicts_with(operation)));
+            && (request.is_some() || operations.iter().any(|operation| queue.journaling.conflicts_with(operation)));
         drop(queue);
 
         match membership {
-            Membership::Outside | Membership::Ended => Ok(()),
-            Membership::Joining if is_closing => {
-                self.set_membership(Membership::Ended);
+            Membership::Outside | Membership::Refused => Ok(()),
+            Membership::Joining if must_leave => {
+                self.end_membership(Membership::Outside);
                 Ok(())
             }
             Membership::Joining => self.join(journal),
-            Membership::Member(member) if is_closing => self.leave(journal, member),
+            Membership::Member(member) if must_leave => self.leave(journal, member),
             Membership::Member(mut member) => {
                 if needs_checkpoint {
                     self.write_backlog()?;
                     journal.record_checkpoint(&mut member);
-                    self.set_membership(Membership::Member(member));
+                    self.queue.lock().journaling.membership = Membership::Member(member);
                 }
                 // Rule 2, and the end of rule 3. A job without operations needn't wait: the next one will, and the
                 // journal keeps its own records in order.
-                if operations.is_empty() { Ok(()) } else { journal.wait_for(member) }
+                let is_in_order = operations.is_empty() || journal.wait_for(member, || !self.queue.lock().closing);
+                if is_in_order { Ok(()) } else { self.leave(journal, member) }
             }
         }
     }
 
     /// Leaves the backlog of a closed queue to the journal, if a failure has kept it from removing its marker.
-    pub(super) fn strand(&self, queue: &mut QueueState) {
+    pub(super) fn strand(&self, mut queue: MutexGuard<'_, QueueState>) {
         let Journaling { membership, backlog, .. } = take(&mut queue.journaling);
-        if let (Some(Owner { group, journal, .. }), Membership::Member(member)) = (&self.owner, membership) {
+        let failure = queue.failed.clone();
+        drop(queue);
+        if let (Some(Owner { group, journal, .. }), Membership::Member(member), Some(error)) =
+            (&self.owner, membership, failure)
+        {
+            self.span.in_scope(|| warn!("group {group} needs the journal until it's opened again: {error}"));
             self.resources.device.release(backlog.bytes() as u64);
             journal.strand(*group, member, Arc::unwrap_or_clone(backlog));
         }
@@ -234,13 +264,15 @@ impl WriteQueue {
     /// claim of free space.
     fn journal_write(self: &Arc<Self>, queue: &mut QueueState, number: u64, write: LogWrite<'_>, ticket: u64) -> bool {
         let writes_little = queue.writes_little();
-        let Journaling { membership, backlog, file_numbers, appended_bytes, .. } = &mut queue.journaling;
+        let Journaling { membership, backlog, file_numbers, appended_bytes, last_journaled, .. } =
+            &mut queue.journaling;
         let (Some(Owner { journal, .. }), Membership::Member(member)) = (&self.owner, membership) else { return false };
         let fits = backlog.bytes() + write.bytes.len() <= journal.limits.backlog_bytes;
         if !writes_little || !fits || !journal.append(member, write, self, ticket) {
             return false;
         }
 
+        *last_journaled = ticket.max(*last_journaled);
         let replaced = Arc::make_mut(backlog).add(write.file, write.offset, write.bytes);
         self.resources.device.release(replaced as u64);
         if !file_numbers.contains(&(write.file, number)) {
@@ -253,22 +285,28 @@ impl WriteQueue {
     }
 
     /// Makes the group a member of the journal.
-    fn join(&self, journal: &Arc<Journal>) -> Result<(), DiskError> {
-        // The group works without the journal, so a failure doesn't matter until the marker may have its name.
-        let Some(member) = journal.join().filter(|member| self.perform(&member.marker.write()).is_ok()) else {
-            self.set_membership(Membership::Ended);
+    fn join(self: &Arc<Self>, journal: &Arc<Journal>) -> Result<(), DiskError> {
+        let Some(member) = journal.join(self) else {
+            self.end_membership(Membership::Outside);
             return Ok(());
         };
-        self.set_membership(Membership::Member(member));
+        // The group works without the journal, so a failure doesn't matter until the marker may have its name.
+        if let Err(error) = perform(&*self.file_system, &member.marker.write(), || false) {
+            journal.leave(member);
+            let may_pass = matches!(error, DiskError::Exhausted { .. });
+            self.end_membership(if may_pass { Membership::Outside } else { Membership::Refused });
+            return Ok(());
+        }
+        self.queue.lock().journaling.membership = Membership::Member(member);
         self.perform(&[Marker::rename()])
     }
 
     /// Completes the own files, and removes the marker. That cancels the member's records, so it needs no journal.
-    fn leave(&self, journal: &Journal, mut member: Member) -> Result<(), DiskError> {
+    fn leave(&self, journal: &Journal, member: Member) -> Result<(), DiskError> {
         self.write_backlog()?;
         self.perform(&[Marker::remove()])?;
-        journal.release(&mut member);
-        self.set_membership(Membership::Ended);
+        journal.leave(member);
+        self.end_membership(Membership::Outside);
         Ok(())
     }
 
@@ -280,12 +318,16 @@ impl WriteQueue {
         let journaling = &mut self.queue.lock().journaling;
         self.resources.device.release(take(&mut journaling.backlog).bytes() as u64);
         journaling.file_numbers.clear();
-        journaling.is_checkpoint_due = false;
+        journaling.request.take_if(|request| *request == Request::Checkpoint);
         Ok(())
     }
 
-    fn set_membership(&self, membership: Membership) {
-        self.queue.lock().journaling.membership = membership;
+    /// Records that the group has no marker, and that its own files have all writes that went to the journal.
+    fn end_membership(&self, next: Membership) {
+        let mut queue = self.queue.lock();
+        queue.durable = queue.durable.max(queue.journaling.last_journaled);
+        queue.journaling.membership = next;
+        queue.journaling.request = None;
     }
 }
 
