@@ -65,6 +65,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             unix_time: self.clocks.unix_time(),
             state_updates: self.machine.facts().updates,
             idle_ticks: self.hosting.idle_ticks(),
+            is_host_busy: self.hosting.is_disk_busy(),
             may_be_deleted: self.members.may_be_deleted(&self.node),
             has_backup_state: self.machine.facts().has_backup_state,
             has_frozen_state: self.snapshots.has_work() || self.machine.is_frozen_for_backup(),
