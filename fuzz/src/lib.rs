@@ -13,6 +13,7 @@ pub mod frames;
 pub mod handshake;
 pub mod import;
 mod input;
+pub mod journal;
 pub mod literals;
 pub mod log;
 pub mod mutated;
