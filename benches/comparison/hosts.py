@@ -20,6 +20,10 @@ class Hosts(Servers):
         self.disk = disk
         self.groups = list(range(1, count + 1))
 
+    def parent_dir(self) -> str:
+        """The real disk must not slow down an imitated one, so those files stay in memory."""
+        return "/dev/shm" if self.disk else super().parent_dir()
+
     def command(self, id):
         program = [self.system.program("groups"), id, self.base_port, self.dir / str(id)]
         return [*self.disk, "prlimit", f"--nofile={OPEN_FILES}", *program]

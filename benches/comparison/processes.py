@@ -37,7 +37,7 @@ class Servers(contextlib.ExitStack):
 
     def __enter__(self):
         try:
-            self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="raft-compare-", dir=self.system.options.dir))).resolve()
+            self.dir = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="raft-compare-", dir=self.parent_dir()))).resolve()
             self.base_port = self.reserve_ports()
             for id in self.founders:
                 self.start(id)
@@ -46,6 +46,9 @@ class Servers(contextlib.ExitStack):
             self.close()
             raise
         return self
+
+    def parent_dir(self) -> str:
+        return str(self.system.options.dir)
 
     def reserve_ports(self):
         for port in range(28_000, 30_000, 100):
