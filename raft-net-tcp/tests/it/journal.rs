@@ -244,7 +244,8 @@ async fn reset_and_rejoin(test: u8, loss: Loss) {
         let remarks = hosts.raft(CRASHED, group).inbox().remarks();
         assert!(remarks.iter().any(|remark| remark.starts_with("reset: ") && remark.contains(CAUSE)), "{remarks:?}");
         let kept = read_files(&hosts.group_dir(CRASHED, group).join("aside-1"));
-        for name in [MARKER, "segment-0000000000000001", "seal"].map(Path::new) {
+        assert!(old_files.contains_key(Path::new(MARKER)) && !kept.contains_key(Path::new(MARKER)));
+        for name in ["segment-0000000000000001", "seal"].map(Path::new) {
             assert!(kept[name] == old_files[name], "{} of group {group} has changed", name.display());
         }
     }

@@ -29,7 +29,7 @@ const LEN: usize = 32;
 pub(in crate::disk::file) struct Marker {
     /// The random id of the journal.
     pub journal: u64,
-    /// The number in the group's records. A group gets a new one each time it's opened, so a replay never applies the
+    /// The number in the group's records. A group gets a new one each time it joins, so a replay never applies the
     /// records from before a delete, a reset or a repair.
     pub member: u64,
 }
