@@ -223,6 +223,47 @@ fn p9_a_large_file_is_freed_in_synced_steps_once_its_removal_is_durable() {
     assert_eq!(trace.take(), [vec!["remove data/a", "sync data"], steps].concat());
 }
 
+/// The tests on the simulated device check the syncs of the files, but take each change of a name for durable.
+#[test]
+#[ignore = "needs strace"]
+fn d4_the_journal_is_durable_before_a_marker_and_is_removed_after_its_removal_is() {
+    const SEGMENT: &str = "segment-0000000000000001";
+    const MARKER: &str = "data/groups/1/segment-0000000000000000";
+    let Some(mut trace) = FileTrace::start() else { return };
+    let host = open_host(&mut trace, &[]);
+    let [mut disk, other] = [1, 2].map(|group| host.disk(GroupId(group), || ()).unwrap());
+    disk.settle(&[Create { file: SEGMENT }]).unwrap();
+    assert!(disk.has_space_for(128 * MIB));
+    trace.take();
+
+    // The first write makes the group join, so the second goes to the journal.
+    for offset in 0..2 {
+        let ticket = disk.submit(Write { file: SEGMENT, offset, bytes: b"x" }).unwrap();
+        wait_until(|| disk.durable().unwrap() >= ticket);
+    }
+    drop((disk, other));
+    let mut operations = trace.take();
+    operations.retain(|operation| !operation.contains("data/journal/") && operation != "sync data/journal");
+    let [write, sync] = ["write", "sync"].map(|verb| format!("{verb} data/groups/1/{SEGMENT}"));
+    let own_write = [write.as_str(), &sync];
+    let journal = ["mkdir data/journal", "sync data"];
+    let partial = ["create data/groups/1/partial-marker", "sync data/groups/1"];
+    let contents = ["write data/groups/1/partial-marker", "sync data/groups/1/partial-marker"];
+    let rename = [&format!("rename data/groups/1/partial-marker {MARKER}"), "sync data/groups/1"];
+    let leave = [&format!("remove {MARKER}"), "sync data/groups/1"];
+    assert_eq!(operations, [own_write, journal, partial, contents, rename, own_write, leave].concat());
+
+    // A start can't tell whether the crash has come before that last sync.
+    fs::rename("data/journal", "kept").unwrap();
+    drop(host);
+    fs::rename("kept", "data/journal").unwrap();
+    trace.take();
+    HostDirectory::open("data").unwrap();
+    let operations = trace.take();
+    let removal = operations.iter().position(|operation| operation.starts_with("remove data/journal/seal"));
+    assert!(operations[..removal.unwrap()].contains(&"sync data/groups/1".into()), "{operations:?}");
+}
+
 /// Opens a host that has these directories, and discards the trace so far.
 fn open_host(trace: &mut FileTrace, dirs: &[&str]) -> Arc<HostDirectory> {
     dirs.iter().for_each(|dir| fs::create_dir_all(dir).unwrap());

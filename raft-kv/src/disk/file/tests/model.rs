@@ -113,7 +113,9 @@ impl Run {
             let expected = self.history.files(group, usize::MAX);
             assert!(files_of(disk) == expected, "the files of group {group}");
             for (name, bytes) in expected {
-                assert_eq!(disk.check_file(&name, bytes.len() as u64), Ok(()));
+                // A checkpoint may fail at any time, and the check then returns that error.
+                let checked = disk.check_file(&name, bytes.len() as u64);
+                assert!(checked.is_ok() || checked == disk.durable().map(drop), "{checked:?}");
             }
             assert_eq!(disk.check_marker(), Ok(()));
             self.device.record(Event::Durable(group, self.history.0[&group].len()));
