@@ -5,6 +5,7 @@ use std::fs;
 use proptest::prelude::RngExt as _;
 
 use super::super::journal::JournalLimits;
+use super::super::queue::Request;
 use super::model::{GROUPS, Operation, Run, SEGMENT, SMALL, rng};
 use super::simulated::{Event, Fault, Image, SECTOR, SimulatedDevice};
 use super::*;
@@ -72,6 +73,21 @@ fn d1_a_power_failure_during_a_replay_keeps_the_contract() {
         let device = SimulatedDevice::with(replayed.crash(count, || rng.random_bool(share)));
         run.history.check_host(&device.open_host(LARGE), &durable);
     }
+}
+
+#[test]
+fn d5_a_checkpoint_that_overtakes_the_journal_does_not_complete_a_write() {
+    let mut run = journaled();
+    let device = Arc::clone(&run.device);
+    let _hanging = device.journal_syncs.write();
+    let before = device.events.lock().len();
+
+    // A replay would still overwrite this with the previous seal.
+    run.submit(1, Operation::Write("seal", 0, vec![255; 40]));
+    run.disks[&1].queue.request(Request::Checkpoint);
+    wait_until(|| device.events.lock()[before..].iter().any(|event| matches!(event, Event::Durable(1, _))));
+    let count = device.events.lock().len();
+    run.check_crash(count, || false);
 }
 
 #[test]

@@ -41,6 +41,8 @@ pub(super) struct SimulatedDevice {
     pub fault: Mutex<Option<Fault>>,
     /// The syncs of the groups' own files wait while a test holds this lock.
     pub own_syncs: RwLock<()>,
+    /// The same for the journal.
+    pub journal_syncs: RwLock<()>,
 }
 
 /// Performs each change on real files too, because reads don't pass through a `FileSystem`.
@@ -57,7 +59,14 @@ impl SimulatedDevice {
             fs::create_dir_all(dir.path().join(path).parent().unwrap()).unwrap();
             fs::write(dir.path().join(path), bytes).unwrap();
         }
-        Arc::new(Self { dir, initial, events: Mutex::default(), fault: Mutex::default(), own_syncs: RwLock::default() })
+        Arc::new(Self {
+            dir,
+            initial,
+            events: Mutex::default(),
+            fault: Mutex::default(),
+            own_syncs: RwLock::default(),
+            journal_syncs: RwLock::default(),
+        })
     }
 
     pub(super) fn open_host(self: &Arc<Self>, limits: JournalLimits) -> Arc<HostDirectory> {
@@ -153,6 +162,7 @@ impl FileSystem for SimulatedDirectory {
         if path.starts_with(JOURNAL) {
             // A writer that forgot to wait for the journal would overtake it.
             std::thread::sleep(Duration::from_micros(300));
+            drop(self.device.journal_syncs.read());
         } else {
             drop(self.device.own_syncs.read());
         }
