@@ -56,7 +56,7 @@ PAGE_SECTIONS = by_name(
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
     Section("failover", failover.measure, 600, runs=1, peers=grpc.peers, has_peers_beside_builds=True, builds=(SERVER, GROUPS)),
     Section("sqlite", sqlite.measure, 90, runs=1, builds=("-p raft-benches --features sqlite --example sqlite_server",)),
-    Section("group-costs", groups.costs, 200, runs=1, builds=(GROUPS,)),
+    Section("group-costs", groups.costs, 300, runs=1, builds=(GROUPS,)),
     Section("routing", routing.measure, 70, runs=5, builds=("-p raft-benches --example routing",)),
     Section("group-failures", groups.failures, 70, runs=1, builds=(GROUPS,)),
 )
