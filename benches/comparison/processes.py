@@ -1,6 +1,5 @@
 """Runs programs and servers."""
 
-import collections
 import contextlib
 import http.client
 import json
@@ -122,17 +121,6 @@ class Servers(contextlib.ExitStack):
 
     def cpu_seconds(self):
         return [process_seconds(process.pid) for process in self.running.values()]
-
-    def thread_seconds(self, id):
-        """The processor time of one server, by the names of its threads. Threads that have ended count under the name "ended"."""
-        pid = self.running[id].pid
-        seconds = collections.Counter()
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            with contextlib.suppress(OSError):
-                nanoseconds = int((thread / "schedstat").read_text().split()[0])
-                seconds[(thread / "comm").read_text().strip()] += nanoseconds / 1e9
-        seconds["ended"] = process_seconds(pid) - sum(seconds.values())
-        return seconds
 
 
 def process_seconds(pid):

@@ -19,8 +19,6 @@ ENTRY_COST = "ns per entry"
 MEASURED = "measured"
 # Neither more nor less is better in this unit.
 LEADER_CORES = "cores of the leader"
-# A unit that begins with this word is not measured, and goes into a second table.
-CALCULATED = "calculated"
 # The name of a system whose figures are a calculated lower bound. It is not a peer.
 LIMIT = "limit"
 

@@ -1,17 +1,11 @@
 """Results as Markdown tables."""
 
-from .results import CALCULATED, is_ours, number, ratio
+from .results import is_ours, number, ratio
 
 
 def of_peers(results):
     """One column per unit and system. Our figure is bold if it is worse than a peer's."""
     columns = list(dict.fromkeys((unit, system) for row, unit in results.cells() for system in results.rows[row][unit]))
-    calculated = [(unit, system) for unit, system in columns if unit.startswith(CALCULATED)]
-    measured = [column for column in columns if column not in calculated]
-    return "\n\n".join(of_columns(results, group) for group in (measured, calculated) if group)
-
-
-def of_columns(results, columns):
     _, first_system = columns[0]
     has_peers = any(system != "ours" for _, system in columns)
 

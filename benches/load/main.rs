@@ -46,9 +46,6 @@ struct LoadArgs {
     /// Keys per request of a fill
     #[arg(long, default_value_t = 1)]
     batch: usize,
-    /// Whether a fill writes random bytes instead of text
-    #[arg(long, action = clap::ArgAction::Set, default_value_t = false)]
-    binary: bool,
     /// Number of watches of the load `watch-memory`
     #[arg(long, default_value_t = 1)]
     watches: usize,
@@ -128,11 +125,7 @@ async fn fill(args: &LoadArgs) -> Result<Value> {
     let keys: &Vec<u64> = &(0..args.keys.into()).collect();
     let write_share = |(number, mut client): (usize, Client)| async move {
         for batch in keys.chunks(args.batch).skip(number).step_by(args.clients) {
-            let mut value = vec![b'x'; args.value_bytes];
-            if args.binary {
-                rand::fill(&mut value[..]);
-            }
-            client.fill(batch, &value).await?;
+            client.fill(batch, &vec![b'x'; args.value_bytes]).await?;
         }
         anyhow::Ok(())
     };

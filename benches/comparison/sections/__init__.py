@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Callable
 
-from . import bulk, chain, clones, distances, failover, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis
+from . import bulk, clones, distances, failover, features, groups, grpc, handle, lone_writes, profile, protocol, ranges, redis
 from . import routing, sqlite, streams, threads, training, watch_memory
 
 # The server has a build of its own, like that of `cargo install`. Beside an example, it would get features for tests.
@@ -42,7 +42,6 @@ PAGE_SECTIONS = by_name(
     Section("lone-writes", lone_writes.measure, 160, peers=grpc.peers),
     Section("distances", distances.measure, 270, peers=distances.peers),
     Section("threads", threads.throughput, 140, runs=5, peers=grpc.peers, has_peers_beside_builds=True, variants=threads.variants),
-    Section("thread-costs", threads.costs, 25, runs=5),
     Section("watches", grpc.watches, 25, peers=grpc.peers),
     Section("watch-memory", watch_memory.measure, 120, runs=1, peers=grpc.peers),
     Section("lists", ranges.lists, 210, runs=1, peers=grpc.peers),
@@ -51,7 +50,6 @@ PAGE_SECTIONS = by_name(
     Section("redis", redis.measure, 70, runs=5, peers=redis.peers),
     Section("features", features.beside_etcd, 170, peers=features.etcd_peers),
     Section("redis-features", features.beside_redis, 25, peers=redis.peers),
-    Section("chain", chain.measure, 120),
     Section("profile", profile.measure, 200, runs=5, peers=profile.peers),
     Section("sizes", grpc.sizes, 720, runs=1, peers=grpc.peers),
     Section("failover", failover.measure, 600, runs=1, peers=grpc.peers, has_peers_beside_builds=True, builds=(SERVER, GROUPS)),
