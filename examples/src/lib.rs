@@ -2,7 +2,7 @@
 //!
 //! [`cli`] selects a subcommand. Each has a module: [`demo`], [`server`], [`client`] and [`chain`]. They share [`common`].
 //!
-//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/internals/faults.md` in the
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `raft-core/tests/faults.md` in the
 //! repository explains each id.
 
 use tokio::runtime::{Builder, Runtime};

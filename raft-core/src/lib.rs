@@ -147,7 +147,7 @@
 //! | ours: versions of the state machine, and time | `types/version.rs`, `replica/clocks/timers.rs` |
 //!
 //! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
-//! `docs/internals/faults.md` in the repository.
+//! `raft-core/tests/faults.md` in the repository.
 //!
 //! # Features
 //!

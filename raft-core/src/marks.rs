@@ -1,7 +1,7 @@
 //! Coverage marks (feature `marks`): count how often each subtle branch is taken, in this crate and in `raft-kv`.
 //!
 //! A branch calls `mark!(Name)`, and the list in this file describes each name. An id in parentheses, such as "D1", is
-//! a fault in `docs/internals/faults.md`.
+//! a fault in `raft-core/tests/faults.md`.
 //!
 //! A count of 0 after a simulation shows that it no longer reaches that branch. The counts are global to the process.
 

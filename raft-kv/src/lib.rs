@@ -8,7 +8,7 @@
 //! * [`literal`] implements Python literals, which are the usual format for keys and values.
 //!
 //! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
-//! `docs/internals/faults.md` in the repository.
+//! `raft-core/tests/faults.md` in the repository.
 //!
 //! # Features
 //!

@@ -57,7 +57,7 @@
 //! with the comment at the top of `server.rs`.
 //!
 //! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
-//! `docs/internals/faults.md` in the repository.
+//! `raft-core/tests/faults.md` in the repository.
 //!
 //! # Metrics
 //!

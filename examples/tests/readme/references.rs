@@ -11,7 +11,7 @@ fn the_program_in_the_readme_is_an_example() {
 }
 
 #[test]
-fn the_lists_of_faults_mistakes_and_claims_name_tests_that_exist() {
+fn the_lists_of_faults_and_claims_name_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut sources = String::new();
     for folder in ["raft-core", "raft-kv", "raft-net-tcp", "examples"] {
@@ -21,12 +21,7 @@ fn the_lists_of_faults_mistakes_and_claims_name_tests_that_exist() {
     let functions: HashSet<&str> = sources.split("fn ").filter_map(|rest| rest.split('(').next()).collect();
 
     // The minimums catch a table that is no longer recognized, for example because its last column was renamed.
-    let pages = [
-        ("README.md", 5),
-        ("docs/internals/faults.md", 350),
-        ("docs/internals/testing.md", 15),
-        ("docs/library/mistakes.md", 20),
-    ];
+    let pages = [("README.md", 5), ("raft-core/tests/faults.md", 350), ("examples/tests/readme/claims.md", 15)];
     for (page, names_min) in pages {
         let text = std::fs::read_to_string(root.join(page)).unwrap();
         let names = test_names(&text);

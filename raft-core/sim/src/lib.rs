@@ -9,7 +9,7 @@
 //! The `raft-kv-sim` package uses this simulator to test the key-value store in `raft-kv`.
 //!
 //! Some comments refer to known faults in consensus systems by an id such as "fault E11". You can look these ids up in
-//! `docs/internals/faults.md` in the repository.
+//! `raft-core/tests/faults.md` in the repository.
 //!
 //! # Example
 //!

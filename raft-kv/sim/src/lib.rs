@@ -1,7 +1,7 @@
 //! Simulates the key-value store: [`KvMachine`](raft_kv::KvMachine) on its [`BlockLog`](raft_kv::BlockLog), as in
 //! production, in the simulator of [`raft_core_sim`].
 //!
-//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/internals/faults.md` in the
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `raft-core/tests/faults.md` in the
 //! repository explains each id.
 //!
 //! ```

@@ -32,7 +32,7 @@
 //! On the server, all three share the code in `local/`.
 //!
 //! Some comments refer to known faults in consensus systems by an id such as "fault N7". You can look these ids up in
-//! `docs/internals/faults.md` in the repository.
+//! `raft-core/tests/faults.md` in the repository.
 
 #![cfg_attr(not(feature = "internals"), allow(unreachable_pub, reason = "that feature exports the wire formats"))]
 

@@ -1,5 +1,5 @@
 //! A linearizable read sees every entry that was committed when it arrived (faults R1 to R5 of
-//! docs/internals/faults.md).
+//! raft-core/tests/faults.md).
 //!
 //! The history of the clients shows a stale read only if the missing entry changes its result, and another client has
 //! already seen that change. This check needs neither. A read *arrives* when the

@@ -1,5 +1,5 @@
 //! Invariants 18 and 19: lineages are not mixed, and acknowledged writes stay (faults M12, M13 of
-//! docs/internals/faults.md).
+//! raft-core/tests/faults.md).
 //!
 //! A *lineage* is all logs that grew from one beginning: a new cluster, a forced recovery or a restore. The oracle
 //! numbers the lineages itself, and does not rely on the ids that the servers send. It compares only the servers of the

@@ -212,7 +212,7 @@ impl Tap {
             WriteOp::InstallSnapshot { index, keep_from } => self.check_install(*index, *keep_from),
             WriteOp::Append { entries, digests } => {
                 let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
-                // A full disk must get no commands (fault D6 of docs/internals/faults.md). If it has only just become
+                // A full disk must get no commands (fault D6 of raft-core/tests/faults.md). If it has only just become
                 // full, the node may have accepted them before.
                 if self.was_full && !has_free_space && entries.iter().any(is_command) {
                     self.fail("no commands on a full disk", "appends commands");

@@ -1,5 +1,5 @@
 //! Invariant 24: log compaction does not restart the transfer of a snapshot that makes progress (fault S14 of
-//! docs/internals/faults.md).
+//! raft-core/tests/faults.md).
 //!
 //! A check of the follower's progress would rarely notice this. The interval between snapshots grows with the state, so
 //! the second transfer usually ends in time.

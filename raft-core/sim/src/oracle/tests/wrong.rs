@@ -1,6 +1,6 @@
 //! Violations that the oracle must report. The servers are correct, so the tests forge writes, messages and responses,
 //! or tamper with a disk or the oracle. The prefix of a test, such as `i7`, is the number of its invariant in
-//! `oracle.rs`. Other prefixes are faults of docs/internals/faults.md.
+//! `oracle.rs`. Other prefixes are faults of raft-core/tests/faults.md.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
