@@ -17,3 +17,7 @@ mod stop_probe;
 pub use groups::{GroupError, Groups, OpenMode, Route, cannot_greet, is_unused};
 pub use scheduler::Scheduler;
 pub use stop_probe::StopProbe;
+
+/// The longest rest with the default options. A group has no poll during its rest, so the scheduler remembers its demands
+/// for this long.
+const REST_TICKS: u32 = 6;

@@ -5,7 +5,7 @@ pub use crate::host::{Groups, OpenMode, Route, Scheduler, StopProbe, cannot_gree
 pub use crate::intake::{FairQueue, InitialState, InitialStep, Intake, Lane, WaitingWrite};
 pub use crate::recovery::{Recovery, RecoveryError, RecoveryOutcome, RecoveryPolicy, RecoveryStep, force_new_cluster};
 pub use crate::replica::decoding::check_entry;
-pub use crate::replica::hosting::share;
+pub use crate::replica::hosting::{Rest, share};
 pub use crate::replica::machine::backup::BackupReceiver;
 pub use crate::replica::machine::import::Import;
 pub use crate::replica::machine::replay::Replay;

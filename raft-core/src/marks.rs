@@ -181,6 +181,7 @@ marks! {
     WatcherBehind "A watcher asks for events that the history no longer has."
 
     GroupRests "An idle group may skip ticks."
+    BusyGroupRests "A group of a busy host may get its ticks after later inputs."
 
     TornTailCut "A torn write at the end of the log is overwritten with zeros when the log is opened (D1)."
     DamageFound "Damage is found when a log is opened (D2)."

@@ -5,9 +5,8 @@
 //! ```
 //!
 //! One such cycle is a *pass*. A *tick* is the protocol's unit of time. At a tick, all groups have work, so their
-//! heartbeats share one write per peer. Only an idle group rests (`Scheduler::end_of_rest`): it skips
-//! some ticks, and gets them with its next poll. That saves loading its memory into the cache, which is most of its
-//! cost.
+//! heartbeats share one write per peer. A group that is idle, or whose host is busy, rests (`Scheduler::rest`): it gets
+//! several ticks with one poll. That saves loading its memory into the cache, which is most of its cost.
 //!
 //! A group is a future (`group/supervisor.rs`), which the loop *polls*. One poll handles the inputs that wait at that
 //! moment, as far as the group's shares of the budgets allow. The loop sends the heartbeats, so a group hands all work
@@ -33,6 +32,7 @@ use crate::inbox::Shared;
 use crate::inbox::host::{HostKind, HostShared, Work};
 use crate::inbox::host_status::HostStatus;
 use crate::inbox::loop_context::{GroupFuture, LoopContext};
+use crate::threads::memory::Memory;
 use crate::transport::HostTransport;
 
 pub(crate) mod thread;
@@ -56,8 +56,10 @@ struct OpenGroup {
     waker: Waker,
     /// Names the group in its log lines.
     span: Span,
-    /// The tick at which the rest of an idle group ends. `None` if the group needs each tick.
-    end_of_rest: Option<u64>,
+    /// The group needs each tick from this one on.
+    end_of_rest: u64,
+    /// The memory of its replica, as of the last poll.
+    run_memory: Memory,
 }
 
 impl EventLoop {
@@ -120,7 +122,9 @@ impl EventLoop {
                 HostKind::ManyGroups => info_span!("group", message = %id),
             };
             let future = start(self.context.clone());
-            self.groups.insert(id, OpenGroup { future, waker: shared.waker(), shared, span, end_of_rest: None });
+            let waker = shared.waker();
+            self.groups
+                .insert(id, OpenGroup { shared, future, waker, span, end_of_rest: 0, run_memory: Memory::default() });
             self.work.ready.push(id);
         }
         for (group, response) in self.work.responses.drain(..) {
@@ -153,8 +157,7 @@ impl EventLoop {
 
         // Skipped ticks end all rests, because heartbeats are then due at once.
         let ticks = self.context.ticks.get();
-        let is_rest_over = |end: u64| end <= ticks || elapsed_ticks > 1;
-        let due = self.groups.iter().filter(|(_, group)| group.end_of_rest.is_none_or(is_rest_over));
+        let due = self.groups.iter().filter(|(_, group)| group.end_of_rest <= ticks || elapsed_ticks > 1);
         self.work.ready.extend(due.map(|(id, _)| id));
         // A group that was also woken needs only one poll.
         self.work.ready.sort_unstable();
@@ -183,6 +186,9 @@ impl EventLoop {
         let mut ready = self.work.ready.drain(..);
         while let Some(id) = ready.next() {
             self.context.is_last_poll.set(ready.len() == 0);
+            if let Some(next) = ready.as_slice().first().and_then(|next| self.groups.get(next)) {
+                next.prefetch();
+            }
             // A wake-up may arrive after its group has closed.
             let polled = self.groups.get_mut(&id).map(|group| group.poll(&self.context));
             // Waking a thread costs more than a poll, so several groups share that.
@@ -222,7 +228,14 @@ impl OpenGroup {
         self.shared.begin_poll();
         let result = self.future.as_mut().poll(&mut Context::from_waker(&self.waker));
         self.end_of_rest = context.end_of_rest.take();
+        self.run_memory = context.run_memory.take();
         result
+    }
+
+    /// Begins to load the memory for the next poll into the CPU cache.
+    fn prefetch(&self) {
+        Memory::of(&*self.shared).prefetch();
+        self.run_memory.prefetch();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Helpers for threads. The submodules have the thread pools, and the warning about a busy event loop.
+//! Helpers for threads. The submodules have the thread pools, the warning about a busy event loop, and hints for its cache.
 
 use std::io;
 use std::panic::resume_unwind;
@@ -13,6 +13,7 @@ use tracing::{Dispatch, Span, dispatcher, info_span};
 use crate::executor::Executor;
 
 pub(crate) mod busy_warning;
+pub(crate) mod memory;
 pub(crate) mod pool;
 
 /// Starts a thread of a server, which logs to the subscriber of the caller.

@@ -5,10 +5,12 @@
 //! writes the grant into the field. The replica clears the field when its work begins.
 //!
 //! No replica has to return a permit. A claim ends when its work is over or makes no progress, or when its group is no
-//! longer polled. So a group that hangs or stops cannot block the others.
+//! longer polled. So a group that hangs or stops cannot block the others. Only a group far back in the queue may rest, and
+//! miss some polls.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
+use super::REST_TICKS;
 use crate::replica::permit::Permit;
 use crate::types::GroupId;
 
@@ -28,8 +30,8 @@ pub(super) struct Permits<P, const MAX: usize> {
 /// The request of one group, from the poll that finds it until the end of the work.
 #[derive(Debug)]
 struct Claim<P> {
-    /// Whether the group was polled in the current tick of the host.
-    was_polled: bool,
+    /// The ticks of the host since the last poll of the group.
+    unpolled_ticks: u32,
     is_granted: bool,
     /// Whether the claim has moved forward in the queue, which it does only once.
     is_urgent: bool,
@@ -40,13 +42,23 @@ struct Claim<P> {
 }
 
 impl<P: PartialEq, const MAX: usize> Permits<P, MAX> {
-    /// Begins a tick of a host with this number of open groups. Ends the claims of the groups that were not polled in
-    /// the previous tick, such as those that have stopped.
+    /// Begins a tick of a host with this number of open groups. Ends the claims of the groups that are no longer
+    /// polled, such as those that have stopped.
     pub(super) fn tick(&mut self, groups: usize) {
         self.is_limited = groups > MAX;
-        self.claims.retain(|_, claim| claim.was_polled);
-        self.claims.values_mut().for_each(|claim| claim.was_polled = false);
-        self.queue.retain(|group| self.claims.contains_key(group));
+        self.claims.retain(|_, claim| {
+            claim.unpolled_ticks = claim.unpolled_ticks.saturating_add(1);
+            claim.unpolled_ticks <= if claim.is_granted { 1 } else { REST_TICKS }
+        });
+        if self.claims.len() < self.queue.len() {
+            self.queue.retain(|group| self.claims.contains_key(group));
+        }
+    }
+
+    /// Whether a group has a permit, or may get one before a rest would end. It then needs a poll at each tick.
+    pub(super) fn is_near_front(&self, group: GroupId) -> bool {
+        // A permit changes hands at most once per tick.
+        self.queue.iter().take(MAX.saturating_mul(REST_TICKS as usize)).any(|other| *other == group)
     }
 
     /// Queues, grants or ends the claim of a group, according to its `permit`. `progress` is `None` while the group
@@ -69,10 +81,10 @@ impl<P: PartialEq, const MAX: usize> Permits<P, MAX> {
         let Some(claim) = self.claims.get_mut(&group) else { return };
         // A group may be polled again in the same tick of the host, for example when its replica starts again. Only the
         // first poll counts, because a stall is measured in ticks.
-        if claim.was_polled {
+        if claim.unpolled_ticks == 0 {
             return;
         }
-        claim.was_polled = true;
+        claim.unpolled_ticks = 0;
 
         let has_ended = if claim.is_granted {
             claim.record(progress);
@@ -114,7 +126,7 @@ impl<P: PartialEq, const MAX: usize> Permits<P, MAX> {
 
 impl<P: PartialEq> Claim<P> {
     const fn new() -> Self {
-        Self { was_polled: false, is_granted: false, is_urgent: false, progress: None, ticks_without_progress: 0 }
+        Self { unpolled_ticks: 1, is_granted: false, is_urgent: false, progress: None, ticks_without_progress: 0 }
     }
 
     /// Records the progress of the work at one tick.
@@ -167,6 +179,18 @@ mod tests {
         tick(permits, [(1, Requested, None)]);
         let second = [1, 2, 3, 3, 3].map(|done| tick(permits, [(1, Idle, Some(done)), (2, Requested, None)])[1]);
         assert_eq!(second, [Requested, Requested, Requested, Requested, Granted]);
+    }
+
+    #[test]
+    fn a_waiting_group_keeps_its_place_during_a_rest_but_not_longer() {
+        let permits = &mut Permits::default();
+        tick(permits, [1, 2, 3, 4, 5, 6, 7].map(|group| (group, Requested, None)));
+        assert_eq!([6, 7].map(|group| permits.is_near_front(GroupId(group))), [true, false]);
+        let lengths = [0, 1, 2, 3, 4, 5, 6].map(|done| {
+            tick(permits, [(1, Idle, Some(done))]);
+            permits.queue.len()
+        });
+        assert_eq!(lengths, [7, 7, 7, 7, 7, 7, 1]);
     }
 
     #[test]

@@ -5,9 +5,11 @@
 //! [`Scheduler::tick`] once per tick, and [`Scheduler::poll`] for each replica, which gives it its part. A *budget* is
 //! a configured limit of bytes that is divided in this way. `replica/hosting.rs` is the replica's side.
 
+use super::REST_TICKS;
 use super::permits::Permits;
 use crate::node::status::SnapshotProgress;
 use crate::replica::Replica;
+use crate::replica::hosting::Rest;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -25,7 +27,7 @@ use crate::types::GroupId;
 /// * Sixteen [preferred leaders](crate::replica::Input::Prefer) at once ask for a transfer.
 /// * While several groups write, all groups delay their seals as a busy group does. Otherwise each
 ///   batch would cost up to two syncs once the disk is overloaded, because the pauses between the batches of a group
-///   grow.
+///   grow. Such a host is *busy*, and lets even the groups that write [rest](Self::rest).
 #[derive(Debug, Default)]
 pub struct Scheduler {
     /// The number of open groups.
@@ -33,6 +35,8 @@ pub struct Scheduler {
     /// Incomplete until all groups have been polled, so decisions use `previous_tick`.
     this_tick: Demand,
     previous_tick: Demand,
+    /// For how many more ticks the host counts as busy.
+    busy_ticks: u32,
     snapshots: Permits<SnapshotProgress, SNAPSHOTS_MAX>,
     /// A transfer has no measure of progress, so it keeps its permit for `STALL_TIMEOUTS` at most.
     transfers: Permits<(), TRANSFERS_MAX>,
@@ -46,10 +50,11 @@ struct Demand {
 }
 
 impl Scheduler {
-    /// Begins a tick of the host. A group that had no [poll](Self::poll) during the previous tick loses its permits.
+    /// Begins a tick of the host. A group that had no [poll](Self::poll) during the previous tick loses its granted permits.
     pub fn tick(&mut self, open_groups: usize) {
         self.groups = open_groups;
         self.previous_tick = core::mem::take(&mut self.this_tick);
+        self.busy_ticks = if self.previous_tick.writing > 1 { REST_TICKS } else { self.busy_ticks.saturating_sub(1) };
         self.snapshots.tick(open_groups);
         self.transfers.tick(open_groups);
     }
@@ -63,7 +68,7 @@ impl Scheduler {
         }
 
         // This delays the replica's *seal*: the extra sync that records where its log ends.
-        replica.hosting.set_disk_busy(self.previous_tick.writing > 1);
+        replica.hosting.set_disk_busy(self.busy_ticks > 0);
         if replica.is_writing() {
             self.this_tick.writing = self.this_tick.writing.saturating_add(1);
         }
@@ -75,16 +80,18 @@ impl Scheduler {
         self.transfers.poll(group, replica.transfer_permit_mut(), transfer, stall_ticks);
     }
 
-    /// Lets an idle replica *rest*: returns the tick of the host until which it needs no ticks, or `None`
-    /// if it needs the one after `now`. Deliver the missed ticks at that tick, or before any earlier input.
+    /// Returns for how long the host may keep back the ticks of a replica, which has received those up to `last`. Call it
+    /// after each poll, and deliver all these ticks when the rest ends.
     #[must_use]
-    pub fn end_of_rest<S: Storage, T: Transport, M: StateMachine>(
+    pub fn rest<S: Storage, T: Transport, M: StateMachine>(
         &self,
+        group: GroupId,
         replica: &Replica<S, T, M>,
-        now: u64,
-    ) -> Option<u64> {
+        last: u64,
+    ) -> Rest {
         // A single group would save nothing, because its host wakes at each tick anyway.
-        if self.groups > 1 { replica.end_of_rest(now) } else { None }
+        let needs_each_tick = self.groups <= 1 || self.snapshots.is_near_front(group);
+        if needs_each_tick { Rest::default() } else { replica.rest(last) }
     }
 
     /// Returns the number by which a group's budgets for queued and uncommitted bytes are divided.

@@ -96,7 +96,8 @@ pub struct Status {
     /// Leader only: how long ago each follower has last responded, in whole [ticks](crate::Config::tick). `None` if it
     /// has not responded since the election.
     pub since_response: BTreeMap<NodeId, Option<Duration>>,
-    /// The lower latency of its last two writes, in whole ticks.
+    /// The lower latency of its last two writes, in whole ticks. On a host where several groups write, it may be up to a
+    /// heartbeat interval too high.
     pub disk_latency: Duration,
     /// Whether there is enough disk space for all commands.
     pub has_free_space: bool,

@@ -15,8 +15,11 @@ use crate::types::config::Config;
 use crate::types::message::Message;
 use crate::types::readiness::Readiness;
 use activity::Activity;
+pub use rest::Rest;
+use rest::Resting;
 
 mod activity;
+mod rest;
 
 /// The budgets and the activity of one replica on its host.
 #[derive(Debug)]
@@ -27,7 +30,7 @@ pub(crate) struct Hosting {
     divisors: (usize, usize),
     /// Whether the group was counted as heavy at its last poll.
     was_heavy: bool,
-    /// Whether several groups were writing at the previous tick.
+    /// Whether several groups were writing at one of the last ticks.
     is_disk_busy: bool,
     activity: Activity,
 }
@@ -113,13 +116,22 @@ impl Hosting {
         self.activity.idle_ticks()
     }
 
-    /// Returns the tick of the host until which a group without work may rest, or `None` if it needs the tick after
-    /// `now`.
-    pub(super) fn end_of_rest(&self, node: &Node<impl Storage>, now: u64) -> Option<u64> {
-        if node.config().lease.is_some() || node.config().tick > RESTING_TICK_MAX {
-            return None;
+    /// Plans the rest of a replica that has received the ticks of its host up to `last`. It `has_work` unless its disk
+    /// and its state machine are idle.
+    pub(super) fn rest(&self, node: &Node<impl Storage>, last: u64, has_callers: bool, has_work: bool) -> Rest {
+        let is_idle = !has_callers && !has_work && self.activity.is_calm();
+        let is_leader = node.role() == RoleName::Leader;
+        // These have timers of only a few ticks: a follower that forwards calls, and a transfer on a slow link. And the
+        // scheduler counts the heavy groups at each tick.
+        let needs_each_tick = (has_callers && !is_leader) || node.is_transferring() || self.was_heavy;
+        let is_steady = self.activity.was_ready() && node.leader().is_some();
+        let may_rest = is_idle || (self.is_disk_busy && is_steady && !needs_each_tick);
+        if !may_rest || node.config().lease.is_some() || node.config().tick > RESTING_TICK_MAX {
+            return Rest::default();
         }
-        self.activity.end_of_rest(now, node.role() == RoleName::Leader)
+
+        let silent_ticks = if is_leader { 0 } else { node.election_timer().0 };
+        Rest::after(last, Resting { is_idle, is_leader, silent_ticks }, node.config())
     }
 }
 
@@ -130,5 +142,5 @@ pub const fn share(budget: usize, open_groups: usize) -> usize {
 }
 
 /// The longest tick with which a group may rest. A rest of six ticks then stays below the 5 s that `readiness.rs` takes
-/// for a pause. With longer ticks, an idle group costs little even without rests.
+/// for a pause. With longer ticks, a group costs little even without rests.
 const RESTING_TICK_MAX: Duration = Duration::from_millis(500);

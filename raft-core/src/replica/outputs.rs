@@ -31,8 +31,6 @@ pub struct LoopStatus {
     pub state_updates: u64,
     /// For how many ticks only the timers in the status have changed. `None` unless that makes the group idle.
     pub idle_ticks: Option<u64>,
-    /// Whether several groups of the host are writing.
-    pub is_host_busy: bool,
     /// Whether a leader has confirmed that this server is not a member. Unlike
     /// [`is_removed`](super::Replica::is_removed), this leaves an operator no time to add it again.
     pub may_be_deleted: bool,

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use super::Replica;
 use super::clocks::Timers;
+use super::hosting::Rest;
 use super::machine::Machine;
 use super::machine::backup::BackupReceiver;
 use super::members::Fitness;
@@ -65,7 +66,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             unix_time: self.clocks.unix_time(),
             state_updates: self.machine.facts().updates,
             idle_ticks: self.hosting.idle_ticks(),
-            is_host_busy: self.hosting.is_disk_busy(),
             may_be_deleted: self.members.may_be_deleted(&self.node),
             has_backup_state: self.machine.facts().has_backup_state,
             has_frozen_state: self.snapshots.has_work() || self.machine.is_frozen_for_backup(),
@@ -254,16 +254,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         (self.stepper.is_writing() || self.proposal_bytes() > 0) && !self.node.is_halted()
     }
 
-    /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
-    pub(crate) fn end_of_rest(&self, now: u64) -> Option<u64> {
-        // Each tick checks the deadlines of the callers and of a stop, the timers and the permits.
-        let needs_each_tick = !self.callers.is_empty()
-            || self.stop.has_begun()
+    /// Plans the rest of this replica, which has received the ticks of its host up to `last`.
+    pub(crate) fn rest(&self, last: u64) -> Rest {
+        // Each tick checks the deadline of a stop, the timers, and the work that needs a permit. A routine snapshot
+        // may wait for minutes, so the scheduler decides about that.
+        let needs_each_tick = self.stop.has_begun()
             || self.machine.facts().next_deadline.is_some()
             || self.members.is_seeking_leadership()
             || self.members.transfer_permit().is_in_use()
-            || self.snapshots.permit().is_in_use();
-        if needs_each_tick || !self.is_idle() { None } else { self.hosting.end_of_rest(&self.node, now) }
+            || self.snapshots.permit() == Permit::Urgent
+            || self.snapshot_progress().is_some();
+        if needs_each_tick {
+            return Rest::default();
+        }
+        self.hosting.rest(&self.node, last, !self.callers.is_empty(), !self.is_idle())
     }
 }
 

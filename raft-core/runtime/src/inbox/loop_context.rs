@@ -16,6 +16,7 @@ use raft_core::internals::Scheduler;
 use crate::error::ServerError;
 use crate::inbox::client_thread::OutgoingReplies;
 use crate::threads::busy_warning::BusyWarning;
+use crate::threads::memory::Memory;
 use crate::transport::{HostTransport, Outbox, SharedTransport};
 
 /// The parts of the event loop that a group uses during a poll.
@@ -29,8 +30,10 @@ pub(crate) struct LoopContext {
     pub(crate) skipped_ticks: Cell<u32>,
     /// A group sets this if it waits for more writes for its batch.
     pub(crate) needs_pause: Cell<bool>,
-    /// An idle group sets this to the tick before which it needs no poll, unless it is woken.
-    pub(crate) end_of_rest: Cell<Option<u64>>,
+    /// A group sets this to the tick before which it needs no poll, unless it is woken.
+    pub(crate) end_of_rest: Cell<u64>,
+    /// A group sets this to the memory that its next poll will use most.
+    pub(crate) run_memory: Cell<Memory>,
     /// Whether the current poll is the last one of its pass.
     pub(crate) is_last_poll: Cell<bool>,
     /// The successful replies of the recent polls, which the event loop passes on together.
@@ -52,7 +55,8 @@ impl LoopContext {
             ticks: 0.into(),
             skipped_ticks: 0.into(),
             needs_pause: false.into(),
-            end_of_rest: None.into(),
+            end_of_rest: 0.into(),
+            run_memory: Cell::default(),
             is_last_poll: false.into(),
             replies: RefCell::default(),
             busy: BusyWarning::new().into(),

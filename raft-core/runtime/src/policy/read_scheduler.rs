@@ -12,7 +12,8 @@
 //! reads. They are woken in that order, in *waves*: the next wave begins once the previous one has run. A wave doubles
 //! in size while the reads fit into the slice. So cheap reads need few wake-ups, and costly ones run one by one.
 //!
-//! A read that nobody polls holds up the others, and the tasks, for at most two ticks and one pause.
+//! A read that nobody polls holds up the others, and the tasks, for at most two ticks and one pause. The ticks
+//! that a group gets together after a rest count as one.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

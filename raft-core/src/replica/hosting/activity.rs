@@ -1,10 +1,4 @@
-//! Detects an idle group, which may *rest*: its host skips some ticks, and delivers them together with the next input.
-//!
-//! A host may run many groups, of which most only exchange heartbeats. Most of the cost of ticking such a group is to
-//! load its memory into the CPU cache. With rests, that happens once per heartbeat instead of once per tick.
-//!
-//! A rest delays the timers of the group, so it ends when the next heartbeat is due, and none begins while a heartbeat
-//! is late.
+//! Detects an idle group: one that only exchanges heartbeats. It may rest (`rest.rs`), and its status hardly changes.
 
 use alloc::collections::BTreeMap;
 
@@ -23,6 +17,7 @@ pub(super) struct Activity {
     heartbeat_ticks: u64,
     /// The last entry in the log and the last applied one, at the last tick.
     indexes: (LogIndex, LogIndex),
+    was_ready: bool,
     /// The ticks since the last activity.
     quiet_ticks: u64,
     /// The ticks since the last heartbeat or response of each peer. A peer is removed after an election timeout, so a
@@ -37,6 +32,7 @@ impl Activity {
             election_ticks: config.election_timeout_ticks.into(),
             heartbeat_ticks: config.heartbeat_ticks.into(),
             indexes: Default::default(),
+            was_ready: false,
             quiet_ticks: 0,
             silences: BTreeMap::new(),
         }
@@ -69,22 +65,14 @@ impl Activity {
         if self.quiet_ticks > self.election_ticks.saturating_mul(2) { Some(self.quiet_ticks) } else { None }
     }
 
-    /// Returns the tick of the host until which the group may rest, or `None` if it needs the tick after `now`.
-    pub(super) fn end_of_rest(&self, now: u64, is_leader: bool) -> Option<u64> {
-        // A late heartbeat may be the beginning of a failure, whose timers must not be late.
-        let is_peer_late = self.silences.values().any(|ticks| *ticks > self.heartbeat_ticks);
-        if self.idle_ticks().is_none() || is_peer_late {
-            return None;
-        }
+    /// Whether the group is idle, and no heartbeat is late. A late one may be the beginning of a failure.
+    pub(super) fn is_calm(&self) -> bool {
+        self.idle_ticks().is_some() && self.silences.values().all(|ticks| *ticks <= self.heartbeat_ticks)
+    }
 
-        mark!(GroupRests);
-        if is_leader {
-            // All leaders of the host choose the same tick, so that their heartbeats share a write.
-            now.saturating_add(1).checked_next_multiple_of(self.heartbeat_ticks)
-        } else {
-            // The next heartbeat normally ends this rest, so the follower needs no tick of its own.
-            Some(now.saturating_add(self.heartbeat_ticks.saturating_mul(2)))
-        }
+    /// Whether the replica was ready at the last tick.
+    pub(super) const fn was_ready(&self) -> bool {
+        self.was_ready
     }
 
     /// Advances the counters by one tick, and records an activity if the replica has changed since the last one.
@@ -94,7 +82,8 @@ impl Activity {
         let lost_peers = self.silences.extract_if(.., |_, ticks| *ticks > self.election_ticks).count();
 
         let has_log_progress = self.indexes != indexes;
-        if has_log_progress || readiness != Readiness::Ready || lost_peers > 0 {
+        self.was_ready = readiness == Readiness::Ready;
+        if has_log_progress || !self.was_ready || lost_peers > 0 {
             self.record();
         }
         self.indexes = indexes;
@@ -103,9 +92,6 @@ impl Activity {
 
 #[cfg(test)]
 mod tests {
-    use proptest::collection::vec;
-    use proptest::prelude::*;
-
     use super::*;
     use crate::types::Term;
     use crate::types::message::Heartbeat;
@@ -130,15 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_group_rests_until_a_heartbeat_is_due_but_not_while_one_is_late() {
+    fn an_idle_group_is_calm_unless_a_heartbeat_is_late() {
         let mut activity = new_activity();
         run(&mut activity, 2 * ELECTION_TICKS, true);
-        assert_eq!(activity.end_of_rest(100, false), None);
+        assert!(!activity.is_calm());
         run(&mut activity, 1, true);
-        assert_eq!([100, 101, 102].map(|now| activity.end_of_rest(now, true)), [102, 102, 105].map(Some));
-        assert_eq!(activity.end_of_rest(100, false), Some(106));
+        assert!(activity.is_calm());
         run(&mut activity, HEARTBEAT_TICKS, false);
-        assert_eq!(activity.end_of_rest(103, false), None);
+        assert!(!activity.is_calm());
     }
 
     #[test]
@@ -149,26 +134,5 @@ mod tests {
             activity.idle_ticks().is_some()
         });
         assert_eq!(is_idle, [false, true, false, true, false, true]);
-    }
-
-    proptest! {
-        /// Each period has a length, and says whether the peer is reachable.
-        #[test]
-        fn no_rest_delays_a_heartbeat_by_an_interval_or_covers_an_election_timeout(
-            periods in vec((1..40_u32, any::<bool>()), 1..20),
-        ) {
-            let mut activity = new_activity();
-            let mut silence = 0;
-            let ticks = periods.into_iter().flat_map(|(length, is_reachable)| (0..length).map(move |_| is_reachable));
-            for (now, is_reachable) in (0..).zip(ticks) {
-                run(&mut activity, 1, is_reachable);
-                silence = if is_reachable { 1 } else { silence + 1 };
-                let rest = |is_leader| activity.end_of_rest(now, is_leader).map_or(1, |end| end - now);
-                prop_assert!((1..=HEARTBEAT_TICKS.into()).contains(&rest(true)));
-                // A follower that has never had a leader is not ready, so it does not rest either.
-                let awaits_leader = !activity.silences.is_empty();
-                prop_assert!(!awaits_leader || rest(false) == 1 || silence + rest(false) < ELECTION_TICKS.into());
-            }
-        }
     }
 }

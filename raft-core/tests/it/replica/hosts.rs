@@ -247,3 +247,33 @@ fn the_missing_groups_are_bounded_and_expire() {
     }
     assert!(host.missing().eq([GROUP]));
 }
+
+#[test]
+fn the_groups_of_a_busy_host_rest_unless_they_need_each_tick() {
+    let scheduler = &mut Scheduler::default();
+    let mut groups = [(); 7].map(|()| Servers::new());
+    run_host(scheduler, 3, &mut groups, 10);
+    let rests = |scheduler: &Scheduler, groups: &[Servers]| -> Vec<_> {
+        (0..).zip(groups).map(|(group, servers)| scheduler.rest(GroupId(group), &servers[3], 0).end > 0).collect()
+    };
+    for servers in &mut groups {
+        servers.increment(1, 1);
+    }
+    run_host(scheduler, 3, &mut groups, 1);
+    assert_eq!(rests(scheduler, &groups), [false; 7]);
+
+    for writing in &mut groups[..2] {
+        writing[3].storage_mut().hangs = true;
+        writing.increment(1, 1);
+    }
+    run_host(scheduler, 3, &mut groups, 2);
+    assert_eq!(rests(scheduler, &groups), [true; 7]);
+
+    groups[2].run_tasks = poll_and_apply;
+    groups[2][3].create_snapshot();
+    run_host(scheduler, 3, &mut groups, 3);
+    groups[3][3].accept(Input::PeerStopped(NodeId(1)));
+    groups[4][3].accept(Input::Receiving(NodeId(1)));
+    groups[5].submit(3, &[1]);
+    assert_eq!(rests(scheduler, &groups), [true, true, false, false, false, false, true]);
+}
