@@ -100,7 +100,7 @@ class Machine:
             "-drive", "file=system.img,format=raw,if=none,id=system", "-device", "nvme,drive=system,serial=system",
             "-kernel", self.system / "vmlinuz",
             # With fixed addresses, the emulator translates a library once, not once per process.
-            "-append", "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests norandmaps",
+            "-append", "root=/dev/nvme0n1 rootwait rw console=ttyS0 panic=-1 mitigations=off cryptomgr.notests norandmaps",
         ]
         for disk in ["host", *self.ids]:
             command += ["-drive", f"file={disk}.img,format=raw,if=virtio"]

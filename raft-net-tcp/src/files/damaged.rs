@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use raft_core::error::StorageError;
 use raft_core::storage::{Damage, DamagedStorage, FormerMembership, GapState, Incarnation, LineageId};
-use raft_core::{Bytes, Configuration, Entry, LogIndex};
+use raft_core::{Bytes, Configuration, Entry, GroupId, LogIndex};
 use raft_kv::internals::inspect::Inspection;
 use raft_kv::internals::repair::{self, AddBlocksError, Diagnosis, Repair};
 use raft_kv::internals::{HostDirectory, read_address_book};
@@ -88,7 +88,14 @@ impl DamagedFiles {
 
 impl DamagedStorage for DamagedFiles {
     fn place(&self) -> String {
-        self.dir.display().to_string()
+        let dir = self.dir.display();
+        // The operator may be told to delete this place, and the other groups are below the directory of group 0.
+        let has_other_groups = self.genesis.group == GroupId(0) && self.host.stored_groups().len() > 1;
+        if has_other_groups {
+            format!("everything in {dir} except LOCK, groups, deleted and the journals")
+        } else {
+            dir.to_string()
+        }
     }
 
     fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError> {

@@ -263,6 +263,7 @@ impl HostDirectory {
         // The process may have crashed before the rename was durable. Without this sync, a power failure could bring
         // the group back with some of its files missing.
         self.sync_rename(group)?;
+        self.journal.forget(group);
         if group == GroupId(0) {
             // The root also has the files of the host, which stay. `dir` is emptied last, so that the next start
             // repeats this step if it is interrupted.

@@ -111,6 +111,8 @@ struct JournalState {
     /// Whether a member has left since the thread last looked at them.
     has_lost_member: bool,
     stranded: BTreeMap<GroupId, Stranded>,
+    /// Whether the journal of an earlier process is still in place, and may have writes that a replay couldn't assign.
+    has_lost_group: bool,
     /// After a failure, no batch is written.
     has_failed: bool,
     is_closed: bool,
@@ -266,7 +268,8 @@ impl Journal {
         // also keeps the host from releasing its directory while the thread removes the files.
         let mut files = self.files.lock();
         if files.take().is_some() {
-            self.remove_if_unneeded();
+            // If this fails, the next start tries again.
+            drop(self.retire());
         }
     }
 
@@ -286,6 +289,8 @@ impl Journal {
 
     fn create(self: &Arc<Self>) -> Result<JournalFiles, DiskError> {
         // The journal of an earlier process is still there if one of its groups couldn't be replayed at the start.
+        self.retire()?;
+        // Unlike `retire`, this reports a failure.
         remove_tree(&self.dir)?;
         let files =
             JournalFiles::create(&self.dir, self.limits.segment_bytes(), &self.resources).map_err(disk_error)?;
@@ -305,14 +310,6 @@ impl Journal {
         drop(state);
         self.has_synced.notify_all();
         members.iter().for_each(|queue| queue.request(Request::Leave));
-    }
-
-    /// Removes the files unless a group is stranded. No group may be open.
-    fn remove_if_unneeded(&self) {
-        if self.state.lock().stranded.is_empty() {
-            // No marker refers to them, so it does no harm if they stay, or if they return after a crash.
-            drop(remove_tree(&self.dir));
-        }
     }
 
     /// Whether the journal can take this many bytes.

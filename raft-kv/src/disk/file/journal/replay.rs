@@ -17,6 +17,7 @@ use raft_core::error::StorageError;
 use tracing::warn;
 
 use super::super::backlog::Backlog;
+use super::super::directory::remove_tree;
 use super::super::resources::WRITERS_MAX;
 use super::files::{StoredJournal, disk_error};
 use super::marker::{MARKER, Marker};
@@ -28,8 +29,10 @@ use crate::log::OpenError;
 /// The writes that a closed group may still have in the journal.
 #[derive(Clone, Debug)]
 pub(super) struct Stranded {
-    /// The journal that has them. The group's marker says which of its members it was.
+    /// The journal that has them.
     journal: Arc<StoredJournal>,
+    /// The group's number in that journal. After a crash, only its marker has it.
+    member: Option<u64>,
     /// The position of its first record, if that's in the journal of this process.
     hold: Option<u64>,
 }
@@ -45,18 +48,15 @@ impl Journal {
         let journal = match StoredJournal::read(&self.dir, self.limits.segment_bytes(), &self.resources) {
             Ok(journal) => Arc::new(journal),
             // A crash during its creation or removal leaves an incomplete journal, but no marker.
-            Err(_) if !has_marker(dirs) => return self.retire(dirs),
-            Err(OpenError::Missing { .. }) => return self.retire(dirs),
-            Err(OpenError::Storage(StorageError::Damaged { place, .. })) => {
-                warn!("the journal is damaged: {place}");
-                return self.retire(dirs);
-            }
+            Err(_) if !has_marker(dirs) => return self.retire(),
+            Err(OpenError::Missing { .. }) => return self.retire_damaged(&self.dir.display().to_string()),
+            Err(OpenError::Storage(StorageError::Damaged { place, .. })) => return self.retire_damaged(&place),
             Err(error) => return Err(disk_error(error)),
         };
 
         // Groups without a marker count too. Their directories are synced, because a crash may have interrupted the
         // removal of the marker, which would return after a power failure.
-        let stranded = Stranded { journal, hold: None };
+        let stranded = Stranded { journal, member: None, hold: None };
         self.state.lock().stranded = dirs.keys().map(|group| (*group, stranded.clone())).collect();
 
         // Each group needs several syncs, which can overlap.
@@ -77,15 +77,19 @@ impl Journal {
             }
             replay_remaining();
         });
-        if self.state.lock().stranded.is_empty() { self.retire(dirs) } else { Ok(()) }
+        self.retire()
     }
 
     /// Completes the files of a group if it's stranded. The caller must keep others from opening the group.
     pub(in crate::disk::file) fn replay(&self, group: GroupId, dir: &Path) -> Result<(), DiskError> {
-        let Some(Stranded { journal, .. }) = self.state.lock().stranded.get(&group).cloned() else { return Ok(()) };
+        let Some(Stranded { journal, member, .. }) = self.state.lock().stranded.get(&group).cloned() else {
+            return Ok(());
+        };
         let mut disk = FileDisk::blocking(dir, &self.resources)?;
-        if let Some(marker) = Marker::read(&disk)?.filter(|marker| marker.journal == journal.id) {
-            let extents = journal.contents.0.get(&marker.member).map_or([].as_slice(), Backlog::extents);
+        let marker = Marker::read(&disk)?;
+        let has_marker = disk.holds(MARKER);
+        if let Some(member) = member.or_else(|| Some(marker.filter(|it| it.journal == journal.id)?.member)) {
+            let extents = journal.contents.0.get(&member).map_or([].as_slice(), Backlog::extents);
             let names: Vec<String> = extents.iter().map(|extent| extent.file.name()).collect();
             // The log checkpoints a file before it removes it, so somebody else has deleted a missing one. With these
             // bytes in it, the log can see what it lacks.
@@ -99,7 +103,11 @@ impl Journal {
                 offset: extent.offset,
                 bytes: &extent.bytes,
             });
-            disk.settle(&writes.chain([FileOperation::Remove { file: MARKER }]).collect::<Vec<_>>())?;
+            let removal = has_marker.then_some(FileOperation::Remove { file: MARKER });
+            disk.settle(&writes.chain(removal).collect::<Vec<_>>())?;
+        } else if has_marker && marker.is_none() {
+            // The damaged marker may have named this journal.
+            self.state.lock().has_lost_group = true;
         }
         self.forget(group);
         Ok(())
@@ -109,7 +117,8 @@ impl Journal {
     pub(in crate::disk::file) fn strand(&self, group: GroupId, member: Member, backlog: Backlog) {
         let contents = JournalContents([(member.marker.member, backlog)].into());
         let journal = Arc::new(StoredJournal { id: member.marker.journal, contents });
-        self.state.lock().stranded.insert(group, Stranded { journal, hold: member.hold });
+        let stranded = Stranded { journal, member: Some(member.marker.member), hold: member.hold };
+        self.state.lock().stranded.insert(group, stranded);
         // The hold stays.
         self.leave(Member { hold: None, ..member });
     }
@@ -122,11 +131,24 @@ impl Journal {
         }
     }
 
-    /// Makes room for the next journal. The old one is kept for the operator if a group still has a marker, because it may
-    /// have the only copy of that group's writes.
-    fn retire(&self, dirs: &BTreeMap<GroupId, PathBuf>) -> Result<(), DiskError> {
-        if !has_marker(dirs) {
-            self.remove_if_unneeded();
+    fn retire_damaged(&self, place: &str) -> Result<(), DiskError> {
+        warn!("the journal is damaged: {place}");
+        self.state.lock().has_lost_group = true;
+        self.retire()
+    }
+
+    /// Removes the files unless a group is stranded. They're kept for the operator if they may have the only copy of a
+    /// group's writes. No group may be a member.
+    pub(super) fn retire(&self) -> Result<(), DiskError> {
+        let state = self.state.lock();
+        let (is_needed, has_lost_group) = (!state.stranded.is_empty(), state.has_lost_group);
+        drop(state);
+        if is_needed {
+            return Ok(());
+        }
+        if !has_lost_group {
+            // No marker refers to them, so it does no harm if they stay, or if they return after a crash.
+            drop(remove_tree(&self.dir));
             return Ok(());
         }
 
@@ -134,6 +156,7 @@ impl Journal {
         let aside = names.find(|path| !path.exists()).unwrap_or_default();
         std::fs::rename(&self.dir, &aside).map_err(|error| DiskError::io("rename", &self.dir, &error))?;
         warn!("some groups can't get their writes from the journal, which is now in {}", aside.display());
+        self.state.lock().has_lost_group = false;
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! The thread of the journal: writes the batches, seals the journal, and keeps it short.
 
 use std::mem::{replace, swap};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raft_core::error::StorageError;
 
@@ -15,7 +15,7 @@ use crate::disk::DiskError;
 struct Writer {
     /// Empty between batches. It's swapped with the waiters of the open batch, to reuse its memory.
     waiters: Vec<Waiter>,
-    /// The time of the next seal, if a batch has none yet.
+    /// The time of the next seal. `None` if the last one covers all batches, and the journal has no members.
     seal_at: Option<Instant>,
     /// The position before which the batches are discarded.
     discarded: u64,
@@ -38,8 +38,9 @@ impl Journal {
         while self.wait_for_work(writer.seal_at) {
             self.write_batch(&mut writer)?;
             if writer.seal_at.is_some_and(|at| at <= Instant::now()) {
-                writer.seal_at = None;
                 self.with_files(JournalFiles::seal)?;
+                let has_members = !self.state.lock().members.is_empty();
+                writer.seal_at = has_members.then(|| Instant::now() + IDLE_SEAL_INTERVAL);
             }
             self.discard_batches(&mut writer)?;
             self.request_checkpoints();
@@ -53,7 +54,7 @@ impl Journal {
         let mut state = self.state.lock();
         // A member whose time is over has been asked to leave, and wakes this thread when it does.
         let next_end = state.members.values().next().map(|(_, end)| *end).filter(|end| *end > now);
-        let deadline = seal_at.or(next_end).unwrap_or(now + self.limits.membership);
+        let deadline = seal_at.into_iter().chain(next_end).min().unwrap_or(now + self.limits.membership);
         let is_idle = |state: &mut JournalState| state.batch.is_empty() && !state.has_lost_member && !state.is_closed;
         self.has_work.wait_while_until(&mut state, is_idle, deadline);
         state.has_lost_member = false;
@@ -75,7 +76,7 @@ impl Journal {
         let start = Instant::now();
         self.with_files(|files| files.append(batch))?;
         let now = Instant::now();
-        writer.seal_at.get_or_insert(now + self.limits.seal_delay);
+        writer.seal_at = writer.seal_at.into_iter().chain([now + self.limits.seal_delay]).min();
 
         self.state.lock().durable_batches += 1;
         self.has_synced.notify_all();
@@ -125,3 +126,7 @@ impl Journal {
 /// The most checkpoints that the journal waits for at once. More would delay its own syncs on a disk that limits their
 /// rate, and would leave no writer for other work.
 const CHECKPOINTS_MAX: usize = 8;
+
+/// How often an idle journal repeats its seal, as a group does. That normally writes nothing, but it notices a deleted file
+/// while the members can still save their writes.
+const IDLE_SEAL_INTERVAL: Duration = Duration::from_secs(1);

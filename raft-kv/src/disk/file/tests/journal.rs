@@ -191,6 +191,7 @@ fn d12_the_journal_of_another_run_is_not_replayed() {
     image.extend(crash_now(&journaled()).0.into_iter().filter(|(path, _)| path.starts_with(JOURNAL)));
     let device = SimulatedDevice::with(image);
     assert!(matches!(device.open_host(LARGE).disk(GroupId(1), || ()), Err(DiskError::JournalLost { .. })));
+    assert!(!device.dir.path().join("damaged-journal-1").exists(), "that journal has nothing for these groups");
 }
 
 #[test]
@@ -200,8 +201,8 @@ fn d12_a_running_host_notices_a_deleted_marker_or_journal() {
     assert!(matches!(run.disks[&1].check_marker(), Err(DiskError::NoFile { .. })));
 
     fs::remove_dir_all(run.device.dir.path().join(JOURNAL)).unwrap();
-    run.append(2, 10);
     wait_until(|| !marker(&run, 2).exists() && !marker(&run, 3).exists());
+    run.append(2, 10);
     run.complete(2);
     let (mut image, durable) = crash_now(&run);
     image.retain(|path, _| !path.starts_with(JOURNAL) && !path.ends_with(MARKER));
@@ -218,6 +219,36 @@ fn a_group_that_cannot_be_replayed_keeps_the_journal_for_its_next_start() {
     assert!(matches!(device.open_host(LARGE).disk(GroupId(1), || ()), Err(DiskError::Full { .. })));
     *device.fault.lock() = None;
     run.history.check_host(&device.open_host(LARGE), &durable);
+}
+
+#[test]
+fn a_late_replay_keeps_the_journal_for_a_group_with_a_damaged_marker() {
+    let (mut image, _) = crash_now(&journaled());
+    image.get_mut(&HostDirectory::group_dir(Path::new(""), GroupId(2)).join(MARKER)).unwrap()[20] ^= 1;
+    let device = SimulatedDevice::with(image);
+    *device.fault.lock() = Some(Fault::Full(0));
+    let host = device.open_host(LARGE);
+    *device.fault.lock() = None;
+
+    let (notify, notified) = std::sync::mpsc::channel();
+    let [mut first, _third] = [1, 3].map(|group| {
+        let notify = notify.clone();
+        host.disk(GroupId(group), move || notify.send(()).unwrap_or_default()).unwrap()
+    });
+    complete(&mut first, &notified, write(SEGMENT, 1201, b"x"));
+    wait_until(|| first.dir().join(MARKER).exists());
+    assert!(device.dir.path().join("damaged-journal-1").exists());
+}
+
+#[test]
+fn a_failed_checkpoint_is_repeated_although_the_marker_was_deleted() {
+    let mut run = journaled();
+    let (_, durable) = crash_now(&run);
+    fs::remove_file(marker(&run, 1)).unwrap();
+    *run.device.fault.lock() = Some(Fault::Full(0));
+    assert!(run.disks.remove(&1).unwrap().shutdown().is_err());
+    *run.device.fault.lock() = None;
+    run.history.check(1, &run.host.disk(GroupId(1), || ()).unwrap(), durable[&1]);
 }
 
 #[test]
