@@ -425,6 +425,7 @@ impl<S: Storage> Node<S> {
             // only a faulty server can cause. The message is then dropped.
             _ if body.is_from_leader() && !self.follow(from) => {}
             Body::PreVote(request) => {
+                self.forget_former_leader(from, &request);
                 self.rank_successor(from, &request)?;
                 self.on_pre_vote(from, request);
             }

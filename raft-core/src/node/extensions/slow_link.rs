@@ -22,7 +22,7 @@ use crate::node::state::progress::ProgressState;
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 use crate::types::config::Config;
-use crate::types::message::Body;
+use crate::types::message::{Body, PreVote};
 use crate::types::{LogIndex, NodeId};
 
 /// The largest payload of a *small* message, which is cheap to repeat. A needless copy of a *large* one would delay
@@ -91,6 +91,16 @@ impl<S: Storage> Node<S> {
         self.record_transfer(peer);
         if !self.receiving_from.contains(&peer) {
             self.receiving_from.push(peer);
+        }
+    }
+
+    /// Gives up a leader that asks for pre-votes for a later term, and so has stepped down. On a slow link, a message
+    /// that it has sent before may keep arriving for long, and this server would refuse all candidates
+    /// meanwhile.
+    pub(in crate::node) fn forget_former_leader(&mut self, from: NodeId, request: &PreVote) {
+        let has_stepped_down = self.leader() == Some(from) && request.next_term > self.current_term;
+        if has_stepped_down && self.extra_silence_ticks() > 0 {
+            self.become_follower(self.current_term, None);
         }
     }
 

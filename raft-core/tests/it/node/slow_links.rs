@@ -3,10 +3,10 @@
 use raft_core::message::{Body, ReadId};
 use raft_core::replica::Input;
 use raft_core::status::RoleName;
-use raft_core::{Action, Event, NodeId};
+use raft_core::{Action, Event, NodeId, Term};
 
 use crate::support::cluster::{Cluster, ELECTION_TIMEOUT, elected};
-use crate::support::messages::{heartbeat_response, message, sent_to};
+use crate::support::messages::{heartbeat_response, message, pre_vote_response, sent_to};
 use crate::support::servers::Servers;
 
 /// Ticks a server that receives parts of a message from `peer`. Returns its actions.
@@ -28,6 +28,21 @@ fn n12_only_bytes_from_its_leader_keep_a_follower_from_an_election() {
     assert_eq!(cluster.node(2).leader(), Some(NodeId(1)));
     receive_slowly(&mut cluster, 2, 3, 5 * ELECTION_TIMEOUT);
     assert_eq!(cluster.node(2).role(), RoleName::PreCandidate);
+}
+
+#[test]
+fn n12_bytes_from_a_leader_that_has_stepped_down_do_not_prevent_an_election() {
+    let mut cluster = elected(3);
+    let campaign = (0..5 * ELECTION_TIMEOUT).flat_map(|_| cluster.step(1, Event::Tick)).collect::<Vec<_>>();
+    let request = sent_to(&campaign, 2).into_iter().find(|body| matches!(body, Body::PreVote(_))).unwrap();
+    let Body::PreVote(mut old_request) = request.clone() else { panic!("{request:?}") };
+    old_request.next_term = Term(1);
+
+    receive_slowly(&mut cluster, 2, 1, 2 * ELECTION_TIMEOUT);
+    cluster.step(2, message(1, 2, 0, Body::PreVote(old_request)));
+    assert_eq!(cluster.node(2).leader(), Some(NodeId(1)));
+    assert_eq!(sent_to(&cluster.step(2, message(1, 2, 1, request)), 1), [pre_vote_response(2, true)]);
+    assert_eq!(cluster.node(2).leader(), None);
 }
 
 #[test]
