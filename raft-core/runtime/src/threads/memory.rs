@@ -1,7 +1,7 @@
 //! Loads the memory of a group into the CPU cache, shortly before the event loop needs it.
 //!
 //! Hundreds of groups don't fit into the cache of one core. A poll then spends most of its time waiting for one cache line
-//! after the other. If the processor is told about them while it polls the group before, it loads many at once.
+//! after the other. Prefetching them during the previous group's poll lets these cache misses overlap.
 
 use std::ptr;
 
